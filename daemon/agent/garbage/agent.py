@@ -94,7 +94,7 @@ class GarbageCollector:
         self._collecting = trio.Lock()
         self.on_volume_pruned: Callable[[], None] = lambda: None
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was last needed, or first seen
-        self._full_reasons: dict[int, str] = {}  # id of a file system that stays full -> the reason
+        self._full_ids: set[int] = set()  # of the file systems that stay full
         self._items: Sequence[Item] = ()  # found by the last scan
         self._freed_bytes_metric = metrics.counter(
             "fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",)
@@ -134,9 +134,10 @@ class GarbageCollector:
             await ticker.sleep(ticker.IDLE_INTERVAL_S if is_far_from_full else POLL_INTERVAL_S)
 
     def cleanup_advice(self) -> Mapping[int, str]:
-        """Returns advice on freeing space for each file system, as of the last scan."""
-        systems = {item.file_system for item in self._items}
-        return {system_id: garbage_plan.format_freeing(self._items, system_id) for system_id in systems}
+        """Returns advice on freeing space for each file system, by the last scan and the removals since."""
+        items = items_plan.with_removals(self._items, self._view.volumes)
+        systems = {item.file_system for item in items}
+        return {system_id: garbage_plan.format_freeing(items, system_id) for system_id in systems}
 
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
@@ -238,15 +239,11 @@ class GarbageCollector:
         """Collects once, and returns whether all file systems are now below the high watermark."""
         async with self._collecting:
             systems = await self._observer.file_systems()
-            items, plan = await self._plan_removals(systems, ())
+            _, plan = await self._plan_removals(systems, ())
             await self._execute(plan, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
-        full_systems = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]
-        self._full_reasons = {
-            file_system.id: garbage_plan.format_retention_reasons(items, file_system.id) or "nothing on it is Fairway's"
-            for file_system in full_systems
-        }
-        return not full_systems
+        self._full_ids = {system.id for system in after if system.used_percent >= self._settings.high_percent}
+        return not self._full_ids
 
     async def _execute(
         self, plan: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
@@ -311,7 +308,12 @@ class GarbageCollector:
     def _report(self, systems: Sequence[FileSystem]) -> None:
         high = self._settings.high_percent
         full = {file_system.id: file_system for file_system in systems if file_system.used_percent >= high}
-        self._full_reasons = {system_id: why for system_id, why in self._full_reasons.items() if system_id in full}
+        self._full_ids &= full.keys()
+        items = items_plan.with_removals(self._items, self._view.volumes) if self._full_ids else []
+        reasons = {
+            system_id: garbage_plan.format_retention_reasons(items, system_id) or "nothing on it is Fairway's"
+            for system_id in self._full_ids
+        }
         self._reports.conditions(
             CONDITION,
             [
@@ -321,7 +323,7 @@ class GarbageCollector:
                         f"{full[system_id].path}: more than {high} % is used, and nothing more can be freed ({why})"
                     ),
                 )
-                for system_id, why in sorted(self._full_reasons.items())
+                for system_id, why in sorted(reasons.items())
             ],
         )
 
@@ -372,7 +374,7 @@ def _kinds(items: Sequence[Item]) -> list[messages.SpaceKind]:
             messages.SpaceKind(
                 kind=kind,
                 count=len(of_kind),
-                needed_count=sum(bool(item.needed_by) for item in of_kind),
+                needed_count=sum(bool(item.needed_by) and not item.is_being_deleted for item in of_kind),
                 size_bytes=sum(parts.values()),
                 reclaimable_bytes=reclaimable.get(kind, 0),
             )

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from daemon.agent.garbage.plan import Item
 from daemon.state.images import scope_of
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
+from proto.objects_pb2 import Volume
 from runtime.images.space import ImageSpace
+from spec.volumes.trash import in_trash, whole_entry
 from storage.volumes import LocalVolume
 
 COPIES_KEPT = 2  # copies of an image that other hosts must have before this one evicts it
@@ -22,6 +24,7 @@ PARTIAL_KEPT_MS = 6 * 3_600_000  # how long the complete layers of a failed pull
 UPLOAD_KEPT_MS = 6 * 3_600_000  # how long to keep an image archive that was being loaded when the daemon ended
 DAY_MS = 86_400_000
 UNCHANGED_KEPT_MS = DAY_MS  # for an unused volume that has only its initial data; less if the disk fills
+_IN_TRASH = "in the trash; see `fairway trash ls`"
 UNSURE = "the leader has not yet said what is needed"
 LOOSE = "loose"  # the id of the item for layers that belong to no image or container
 CONTAINERS = "containers"  # the id of the item for layers that containers use
@@ -117,7 +120,7 @@ def volume_items(
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
         needed_by = "" if sure else UNSURE
         if volume.id in trashed:
-            needed_by = "in the trash; see `fairway trash ls`"
+            needed_by = _IN_TRASH
         elif volume.task_id:
             needed_by = "in use by a task" if in_use(volume.task_id) else "anonymous volumes stay with their service"
         elif volume.id in known:
@@ -140,6 +143,24 @@ def volume_items(
             )
         )
     return items
+
+
+def with_removals(items: Iterable[Item], volumes: Iterable[Volume]) -> list[Item]:
+    """Returns the items as the host's volume records describe them now: in the trash, being deleted, or gone."""
+    volumes_by_id = {volume.meta.id: volume for volume in volumes}
+    current_items = []
+    for item in items:
+        if item.kind == "volume" and (volume := volumes_by_id.get(item.id)) is not None:
+            entry = whole_entry(volume)
+            changed = replace(item, is_recorded=True, trash_id=entry.id if in_trash(volume) else "")
+            if volume.discard or entry.is_being_deleted:
+                changed = replace(changed, is_being_deleted=True, needed_by="its deletion is under way")
+            elif in_trash(volume):
+                changed = replace(changed, needed_by=_IN_TRASH)
+            current_items.append(changed)
+        elif not item.is_recorded:
+            current_items.append(item)
+    return current_items
 
 
 def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) -> list[Item]:

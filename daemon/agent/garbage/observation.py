@@ -24,7 +24,6 @@ from daemon.node.ids import is_id
 from proto import objects_pb2 as objects
 from runtime.errors import RuntimeFailure
 from runtime.runtime import Runtime
-from spec.volumes.trash import in_trash
 from storage.trash import pool_note
 from storage.volumes import LocalVolumes
 
@@ -92,9 +91,8 @@ class Observer:
         pairs = [(volume, folders[volume.id]) for volume in local_volumes if volume.id in folders]
         unknown_ids = [volume.id for volume in local_volumes if not volume.task_id and volume.id not in known_ids]
         unchanged_ids = await self._volumes.unchanged(unknown_ids) if unknown_ids else ()
-        trashed_ids = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
         # A folder that the cluster does not know is in the trash if it has a note file that says so.
-        trashed_ids |= await trio.to_thread.run_sync(
+        trashed_ids = await trio.to_thread.run_sync(
             lambda: {volume_id for volume_id in unknown_ids if pool_note(volume_root / volume_id)}
         )
         items += items_plan.volume_items(
@@ -102,7 +100,7 @@ class Observer:
         )
         uploads = await trio.to_thread.run_sync(_uploads, state_folder / INCOMING)
         items += items_plan.upload_items(uploads, _device(state_folder), now_unix_ms)
-        return items
+        return items_plan.with_removals(items, self._view.volumes)
 
     def _data_folders(self, image_folders: Iterable[Path]) -> list[tuple[Path, str]]:
         config = self._config

@@ -58,6 +58,9 @@ class Item:
     by_hand: bool = True  # removed when an operator prunes its kind
     by_pressure: bool = True  # removed at the high watermark
     to_trash: bool = False  # it moves to the trash, so its removal frees nothing yet
+    is_recorded: bool = False  # of a volume: the cluster has it on this host
+    trash_id: str = ""  # of a volume that is an entry of the trash
+    is_being_deleted: bool = False  # of a volume: its space is about to be free
 
     @property
     def size_bytes(self) -> int:
@@ -164,23 +167,30 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
 
 
 def format_freeing(items: Iterable[Item], file_system: int) -> str:
-    """Returns advice on freeing space: the largest removable items, or else the largest needed ones. It is empty if
-    Fairway has nothing on the file system."""
+    """Returns advice on freeing space: the largest items that can go, or else the largest needed ones. It is empty
+    if Fairway has nothing on the file system."""
     stored_items = [item for item in items if item.file_system == file_system and item.size_bytes]
     removable_items = [item for item in stored_items if not item.needed_by and item.by_hand]
+    advice = []
+    if deleted_items := [item for item in stored_items if item.is_being_deleted]:
+        advice.append(f"room is being freed by the deletion of {_largest(deleted_items)}")
+    if trashed_items := [item for item in stored_items if item.trash_id and not item.is_being_deleted]:
+        advice.append(f"`fairway trash rm ID` frees room. The largest in the trash: {_largest(trashed_items)}")
     if removable_items:
         kinds = {item.kind for item in removable_items}
         options = "".join(f" --{kind}s" for kind in ("log", "volume") if kind in kinds)
-        return f"`fairway prune{options}` on this host frees room. The largest that may go: {_largest(removable_items)}"
-    if stored_items:
+        largest = _largest(removable_items)
+        advice.append(f"`fairway prune{options}` on this host frees room. The largest that may go: {largest}")
+    if stored_items and not advice:
         return f"all that Fairway has there is needed, most of it by {_largest(stored_items)}; give it a larger disk"
-    return ""
+    return "; ".join(advice)
 
 
 def _largest(items: Iterable[Item]) -> str:
     by_size = sorted(items, key=lambda item: (-item.size_bytes, item.name))
     summary = ", ".join(
-        f"{item.kind} {item.name} ({bytes_text(item.size_bytes)})" for item in by_size[:ITEMS_NAMED_MAX]
+        f"{f'entry {item.trash_id} of' if item.trash_id else item.kind} {item.name} ({bytes_text(item.size_bytes)})"
+        for item in by_size[:ITEMS_NAMED_MAX]
     )
     return summary + (f" and {len(by_size) - ITEMS_NAMED_MAX} more" if len(by_size) > ITEMS_NAMED_MAX else "")
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 
+import trio
+
 from proto.objects_pb2 import TaskFile
+from storage.volumes import LocalVolumes
 from tests.simulated.data_backups.app import refused, stop, write
 from tests.simulated.trash.app import (
     deploy,
@@ -99,3 +102,34 @@ def test_an_archive_that_cannot_fit_evicts_nothing(one):
         file.truncate(one.hosts[0].kernel.system.disk_bytes + (1 << 30))
     assert "does not fit" in refused(one, "volume", "import", "new/data", str(path))
     assert len(entries(one)) == 1
+
+
+def test_doctor_calls_no_volume_needed_that_is_in_the_trash_or_being_deleted(one, monkeypatch):
+    def advice() -> str:
+        return " ".join(one.fairway("doctor", ok=False).stdout.split())
+
+    one.load_image()
+    deploy(one)
+    write(one, rows="mine" * 100_000)
+    down(one)
+    system = one.hosts[0].kernel.system
+    system.disk_used_bytes = system.disk_bytes * 92 // 100
+    one.poll(lambda: "most of it by volume db/data" in advice(), "the disk was scanned", every_s=5)
+    one.fairway("volume", "rm", "db/data")
+    (entry,) = wait_entries(one, 1)
+    assert f"`fairway trash rm ID` frees room. The largest in the trash: entry {entry['id']} of db/data" in advice()
+    may_delete, remove = trio.Event(), LocalVolumes.remove
+
+    async def remove_slowly(*arguments):
+        await may_delete.wait()
+        await remove(*arguments)
+
+    monkeypatch.setattr(LocalVolumes, "remove", remove_slowly)
+    one.fairway("trash", "rm", entry["id"])
+    one.sleep(15)
+    assert "being freed by the deletion of" in advice() and "is needed" not in advice()
+    assert "named volumes stay" not in advice()
+    one.simulation.later(0, may_delete.set)
+    one.sleep(2)
+    assert "db/data" not in advice()
+    system.disk_used_bytes = 0
