@@ -12,6 +12,7 @@ from pathlib import Path
 
 from proto.storage_pb2 import HostStorage, Pool
 from spec.volumes.storage import IMAGE_BYTES_MIN
+from storage import spare_files
 from storage.extents import FICLONE
 
 FREE_STEPS = 64  # free space is reported in steps of 1/64 of the disk, so that it seldom changes
@@ -28,7 +29,7 @@ class PoolPlace:
 
 
 def describe(place: PoolPlace) -> Pool:
-    """Returns a pool's size and state. For a folder, it tests the disk with a write."""
+    """Returns a pool's size and state. For a folder, it tests the disk with a write, and restocks its spare files."""
     pool = Pool(name=place.name, classes=place.classes)
     try:
         if place.path.is_block_device():
@@ -42,6 +43,7 @@ def describe(place: PoolPlace) -> Pool:
         pool.size_bytes = min(place.size_bytes or total, total)
         pool.free_bytes = free - free % max(total // FREE_STEPS, 1)
         pool.reflinks = _has_reflinks(place.path)
+        spare_files.restock(place.path)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             pool.free_bytes = 0

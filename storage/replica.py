@@ -26,6 +26,7 @@ from storage import erase, trash, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.sent_points import SENT
+from storage.spare_files import NO_SPACE, write_record
 from storage.volumes import LocalVolume, describe_folder, read_description
 
 log = logging.getLogger(__name__)
@@ -231,10 +232,14 @@ class Replica:
 
         def blocking(folder: Path) -> None:
             folder.mkdir(mode=0o700, exist_ok=True)  # never create the pool, whose disk may be missing
-            describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
+            try:
+                describe_folder(folder, LocalVolume(volume.meta.id, volume.app, volume.meta.name))
+            except OSError as error:  # on a full disk, the earlier description will do
+                if error.errno not in NO_SPACE or not has_data(folder):
+                    raise
             if record.primary or not (folder / STORAGE).exists():
-                durable.write(folder / STORAGE, volume.storage.SerializeToString())
-            durable.write(folder / RECORD, f"{json.dumps(vars(record))}\n".encode())
+                write_record(folder / STORAGE, volume.storage.SerializeToString())
+            write_record(folder / RECORD, f"{json.dumps(vars(record))}\n".encode())
             durable.sync(folder.parent)
 
         await trio.to_thread.run_sync(blocking, self.driver.folder)

@@ -13,7 +13,7 @@ import json
 import threading
 from pathlib import Path
 
-from proto.process import durable
+from storage.spare_files import write_record
 
 SENT = "sent.json"
 _ANY_HOST = ""
@@ -39,5 +39,5 @@ class SentPoints:
             self._write(self._points | {host: max(point, self.newest(host))})
 
     def _write(self, points: dict[str, str]) -> None:
-        durable.write(self._path, json.dumps(points).encode())
+        write_record(self._path, json.dumps(points).encode())
         self._points = points

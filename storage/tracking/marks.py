@@ -16,6 +16,7 @@ from pathlib import Path
 from proto.process import durable
 from storage.errors import StorageFailure
 from storage.image_files import lock_detached
+from storage.spare_files import write_record
 from storage.tracking.blocks import Blocks
 
 # The suffix of a point that is made and sent while the image is unmounted. Only such a point has the same content on
@@ -54,7 +55,7 @@ def load(folder: Path, image: int) -> Marks:
 def save(folder: Path, image: int, marks: Marks) -> None:
     os.fsync(image)
     points = {name: blocks.encode() for name, blocks in marks.items()}
-    durable.write(folder / _FILE, json.dumps({"image": _version(image), "points": points}).encode())
+    write_record(folder / _FILE, json.dumps({"image": _version(image), "points": points}).encode())
 
 
 def forget(folder: Path) -> None:

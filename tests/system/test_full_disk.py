@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +13,7 @@ import pytest
 from lab import images
 from tests.system.cluster import Cluster
 from tests.system.conftest import keep_logs, make_lab
+from tests.system.full_disk import filled_from_outside
 from tests.system.receivers import Heard, receivers
 from tests.tiers import scaled
 from tests.volumes import database_images
@@ -68,28 +67,6 @@ services:
     init: true
     command: [sleep, 1d]
     deploy: {mode: replicated-job, restart_policy: {condition: none}}
-"""
-# Takes every block and inode that becomes free.
-OUTSIDER = """
-import itertools, os, sys, time
-os.makedirs("/var/lib/fairway/filler", exist_ok=True)
-file = os.open("/var/lib/fairway/filler/blocks", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-names, told = itertools.count(time.time_ns()), False
-while True:
-    for size in (1 << 20, 1 << 10):
-        try:
-            while True:
-                os.write(file, bytes(size))
-        except OSError:
-            pass
-    try:
-        while True:
-            os.mknod(f"/var/lib/fairway/filler/{next(names)}")
-    except OSError:
-        pass
-    if not told:
-        told = not print("full", flush=True)
-    time.sleep(0.005)
 """
 
 
@@ -165,18 +142,6 @@ def test_a_task_runs_again_after_its_volume_is_cleaned_up_and_stays_within_its_q
     shared.wait(lambda: int(shared.json("quota", "show", "red")["used"]["disk_bytes"]) > 300 << 20, "it is counted")
 
 
-@contextlib.contextmanager
-def filled_from_outside(cluster: Cluster) -> Iterator[None]:
-    process = cluster.lab.popen(HOST, ["python3", "-c", OUTSIDER], start_new_session=True, stdout=subprocess.PIPE)
-    with process:
-        try:
-            assert process.stdout is not None and process.stdout.readline() == b"full\n"
-            yield
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)  # nsenter and what it runs
-
-
 @pytest.fixture
 def one_disk(tmp_path: Path) -> Iterator[Cluster]:
     """A host with its state, volumes, logs and containerd on one small ext4."""
@@ -203,7 +168,7 @@ def test_commands_and_alerts_work_on_a_disk_that_is_kept_full_from_outside(one_d
         one_disk.wait(lambda service=service: states(service) == ["running"], f"{service} runs")
     (big := tmp_path / "big").write_bytes(os.urandom(400_000))
     with receivers(one_disk, tmp_path) as heard:
-        with filled_from_outside(one_disk):
+        with filled_from_outside(one_disk, HOST):
             for number in range(20):  # more than the reserve holds
                 one_disk.fairway("config", "create", f"big-{number}", str(big), ok=False)
             assert states("notes/db") == ["running"]
@@ -212,7 +177,7 @@ def test_commands_and_alerts_work_on_a_disk_that_is_kept_full_from_outside(one_d
             one_disk.wait(lambda: "job-failed" in one_disk.fairway("alert", "ls").stdout, "the alert is stored")
             one_disk.remove("notes")
         one_disk.lab.reboot(HOST)
-        with filled_from_outside(one_disk):
+        with filled_from_outside(one_disk, HOST):
             one_disk.wait_steady()
             one_disk.let_go("nightly")
             one_disk.remove("other")
