@@ -39,6 +39,14 @@ def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
                     pending.append(entry.path)
 
 
+def has_files(top: Path) -> bool:
+    """Returns whether there is anything but folders below a folder. If part of it cannot be read, there may be."""
+    try:
+        return any(not stat.S_ISDIR(info.st_mode) for _, info in walk(top))
+    except OSError:
+        return True
+
+
 def size_bytes(top: Path) -> int:
     """Returns the space that a folder takes, as far as it can be read."""
     total = 0

@@ -22,7 +22,7 @@ from storage import erase, initial_files, population, project_sync, trash
 from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, opened_folder, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
-from storage.trees import is_empty, unpack_folder
+from storage.trees import has_files, is_empty, unpack_folder
 
 STAGING_NAME = ".data.importing"
 _ROOT = "data"
@@ -221,6 +221,11 @@ def trash_replaced(path: Path) -> None:
         with suppress(FileNotFoundError):
             os.link(path.with_name(project_sync.RECORD), staging / project_sync.RECORD, follow_symlinks=False)
     trash.put_beside(staging, note)
+
+
+def has_new_files(path: Path) -> bool:
+    """Returns whether what was unpacked beside the data at `path` is more than folders. Blocking."""
+    return has_files(_staging_path(path) / _ROOT)
 
 
 def holds_data(path: Path) -> bool:

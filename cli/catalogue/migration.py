@@ -46,6 +46,7 @@ MIGRATION: tuple[Command, ...] = (
             option("file", metavar="FILE", nargs="?", default="-", help="tar archive (default: standard input)"),
             host_option("host for a new volume"),
             flag("--replace", help="replace existing data"),
+            flag("--allow-empty", help="accept an archive without files, even if that empties the volume"),
             OUTPUT,
         ),
     ),

@@ -15,6 +15,7 @@ from proto.objects_pb2 import Volume
 from raft.store import Store
 from spec.volumes.operations import Operation, recorded_operations
 from spec.volumes.storage import full_name
+from spec.volumes.trash import in_trash
 
 
 class Action(Enum):
@@ -95,6 +96,18 @@ def check_may_start(volume: Volume, action: Action, store: Store) -> None:
         if operation in (_RESTORE, _BACKUP):
             advice += f", or stop it with `fairway volume backup {name} --cancel`"
         raise Refused(f"volume {name} is being {operation.value}; {advice}", Kind.NOT_POSSIBLE)
+
+
+def check_still_named(store: Store, filled: Volume) -> None:
+    """Raises Refused if a removal, a rename or a restore has taken the name from a volume during its import."""
+    volume = store.get(Volume, filled.meta.id)
+    if volume is not None and not volume.removing and full_name(volume) == full_name(filled):
+        return
+    if volume is None or not (in_trash(volume) or volume.removing):
+        place = f"; the imported data are in {full_name(volume)}" if volume is not None else ""
+    else:
+        place = f"; the imported data are in the trash as {volume.trash.id}" if volume.trash.id else ""
+    raise Refused(f"volume {full_name(filled)} was removed, renamed or replaced meanwhile{place}", Kind.CONFLICT)
 
 
 def _first_except(volume: Volume, excepted: Collection[Operation], store: Store | None) -> Operation | None:

@@ -29,12 +29,16 @@ from spec.volumes.trash import entries_of
 from storage import volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.trash import has_entry, swap
+from storage.trees import has_files
 from storage.volumes import LocalVolumes
 
 IMPORTS_MAX = 4  # concurrent imports; restores have their own limit
 ROOM_STEP_BYTES = 4 << 20  # archive bytes between two checks of the free space
 STORED_S_MAX = 5.0
 POLL_S = 0.05
+# `tar` writes a valid archive even if its folder is missing or is a bare mount point.
+_EMPTY_ARCHIVE = "the archive has no files. Check the command that made it; --allow-empty imports it regardless"
+_EMPTY_BACKUP = "the backup has no files. Choose one from `fairway backup ls` with --backup ID, which may be this one"
 Receive = Callable[[], Awaitable[bytes | None]]
 
 
@@ -86,24 +90,40 @@ class VolumeImports:
             reply.files = result.file_count
             reply.bytes = result.byte_count
             reply.warnings.extend([*result.warnings, *self._eviction_warnings(target, evictable_before)])
-            if not result.file_count:
+            if not await trio.to_thread.run_sync(volume_import.has_new_files, path):
+                status = (self._view.volume(target.volume_id) or Volume()).backup_status
+                if (status.awaited or status.loading) and not target.allow_empty:
+                    raise StorageFailure(f"it waits for its data, and {_EMPTY_ARCHIVE}")
                 reply.warnings.append("the archive has no files, so the volume is now empty")
 
         if not self._imports.available_tokens:
             raise Refused(f"its host fills {IMPORTS_MAX} volumes already; try again when one is done", Kind.EXHAUSTED)
         if target.trash_id:
+            target.allow_empty = True  # an operator has named this entry of the trash
             await self._wait_released(target)
         async with self._imports:
-            reply.trash_id = await self._swap(target) if target.swap_id else (await self.fill(target, unpack)).trash_id
+            if target.swap_id:
+                reply.trash_id = await self._swap(target)
+            else:
+                reply.trash_id = (await self.fill(target, unpack, _EMPTY_ARCHIVE)).trash_id
         return reply
 
-    async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> ImportResult:
-        """Replaces the volume's data with what `unpack` puts beside its folder (storage/volume_import.py)."""
+    async def fill(
+        self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]], if_empty: str = _EMPTY_BACKUP
+    ) -> ImportResult:
+        """Replaces the volume's data with what `unpack` puts beside its folder (storage/volume_import.py).
+
+        `if_empty` explains the refusal if that would leave a volume with files without any.
+        """
         left_count = 0
         async with self.beside(target) as path:
             if not target.path:
                 self._check(target, volume_import.holds_data(path))
             await unpack(path)
+            run = (self._view.volume(target.volume_id) or Volume()).backup_status.run
+            may_empty = target.allow_empty or run.allow_empty or target.path
+            if not may_empty and await trio.to_thread.run_sync(_would_be_emptied, path):
+                raise StorageFailure(f"it would be emptied, since {if_empty}")
             trash_id = await self.keep_replaced(target, path) if target.replace and self._view.has_trash else ""
             if target.path:
                 put = volume_import.put_path_in_place
@@ -204,12 +224,18 @@ class VolumeImports:
         # `pins` counts the imports, exports and clones of a volume. Another one would miss what this import deletes.
         if self._host.pins[target.volume_id] > 1:
             name = f"volume {target.app}/{target.volume}"
-            raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
+            raise Refused(
+                f"{name} is being backed up, exported or cloned; try again when that is done", Kind.NOT_POSSIBLE
+            )
         if holds_data and not target.replace:
             raise Refused(
                 f"volume {target.app}/{target.volume} already contains data; use --replace to overwrite it",
                 Kind.NOT_POSSIBLE,
             )
+
+
+def _would_be_emptied(path: Path) -> bool:
+    return not volume_import.has_new_files(path) and has_files(path)
 
 
 async def unpack_stream(

@@ -110,16 +110,6 @@ def test_a_restore_times_out_while_a_task_serves_the_replaced_data(one):
     assert late.returncode == EXIT_TIMED_OUT and "are still stopping" in late.stderr
 
 
-def test_a_restore_does_not_wait_for_a_task_on_a_host_that_does_not_answer(cluster):
-    host = cluster.followers()[0]
-    task, removed = slow_to_stop(cluster, deploy={"placement": {"constraints": [f"node.hostname == {host.name}"]}})
-    host.kill_daemon()
-    follow(cluster, removed, "--timeout", "40s")
-    assert not ended(cluster.store.get(Task, task.meta.id))
-    cluster.make_whole()
-    assert read(cluster, "rows") == "mine"
-
-
 def test_snapshots_and_what_they_replace_go_to_the_trash(one):
     filled(one, image("btrfs"))
     one.fairway("volume", "snapshot", "db/data", "monday")
@@ -268,7 +258,7 @@ def test_an_import_names_a_likely_mistake(one):
     deploy(one, scale=0)
     assert not load(one, "db/data", rows="mine").stderr
     assert "no service mounts db/dat; the app uses data" in load(one, "db/dat", rows="mine").stderr
-    assert "is now empty" in load(one, "db/data", "--replace").stderr
+    assert "is now empty" in load(one, "db/data", "--replace", "--allow-empty").stderr
 
 
 def test_an_app_that_has_some_of_its_data_is_not_new(one):

@@ -394,7 +394,7 @@ class VolumeCluster(ClusterModel):
     async def fill(self, name: str, files: Files) -> ImportVolumeReply:
         """`volume import --replace`."""
         app, _, own = name.partition("/")
-        target, archive = VolumeTarget(app=app, volume=own, replace=True), io.BytesIO()
+        target, archive = VolumeTarget(app=app, volume=own, replace=True, allow_empty=not files), io.BytesIO()
         volume = self.run(plan_import, target)
         with tarfile.open(fileobj=archive, mode="w") as opened:
             for file, content in files.items():

@@ -326,6 +326,7 @@ def _begin(
     users = [service for service, _ in users_of(draft, volume)]
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
     run.replace = request.replace
+    run.allow_empty = bool(request.snapshot)
     run.path = _checked_path(draft, snapshot, request)
     load_hooks = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
     loads_dump = run.load = snapshot.kind == DUMP and bool(load_hooks) and not run.path

@@ -17,6 +17,7 @@ from daemon.node.rpc.service import Receive, Send
 from daemon.state import lookup
 from daemon.state.draft import Draft
 from daemon.state.trash import added_entry_id
+from daemon.state.volume_operations import check_still_named
 from daemon.state.volume_release import is_being_released
 from daemon.workloads.commands.volume_import import plan_import, plan_imported, unmounted_warnings
 from proto import storage_pb2 as storage
@@ -45,10 +46,13 @@ class ControlVolumes:
         host_request.start.volume = volume.meta.name
         host_request.start.volume_id = volume.meta.id
         host_request.start.replace = first.start.replace
+        host_request.start.allow_empty = first.start.allow_empty
         host_request.start.archive_bytes = first.start.archive_bytes
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(host_request, receive)
         )
+        if not volume.HasField("anonymous"):  # its name may settle at any time
+            check_still_named(await call.current_store(), volume)
         if volume.backup_status.awaited or volume.backup_status.loading:  # it was waiting for a restore
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
