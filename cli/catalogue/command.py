@@ -7,6 +7,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 
+class DefaultValue(str):
+    """Marks an option's default, so that a command can tell it from the same text typed by the user."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True)
 class Option:
     """Describes an argparse argument.
@@ -110,7 +116,9 @@ SUMMARY = flag("--summary", help="count by state, and list only what needs atten
 ALL_TENANTS = flag("-A", "--all-tenants", help="include all tenants that you can see")
 YES = flag("-y", "--yes", help="do not ask on a terminal before data are removed")
 DETACH = flag("-d", "--detach", help="return immediately instead of waiting for the result")
-TIMEOUT = option("--timeout", metavar="DURATION", default="10m", help="stop waiting after this long (default 10m)")
+TIMEOUT = option(
+    "--timeout", metavar="DURATION", default=DefaultValue("10m"), help="stop waiting after this long (default 10m)"
+)
 LABEL = repeatable("--label", metavar="NAME=VALUE", help="set a label on this host; may be repeated")
 PUBLIC_ADDRESS = option(
     "--public-address",

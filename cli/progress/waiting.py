@@ -14,6 +14,7 @@ from cli.printing import humanize
 from cli.printing.hints import with_tenant
 from cli.progress.streams import OUTAGE_SECONDS_MAX
 from cli.progress.tasks import WaitedTooLong
+from cli.timeouts import Timeout
 from connection.cluster import Cluster
 from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 
@@ -70,23 +71,26 @@ class Wait:
 def waiting(
     cluster: Cluster,
     operation: str,
-    timeout_ms: int | None,
+    timeout: Timeout | int | None,
     continues: str,
     outage_s_max: float = OUTAGE_SECONDS_MAX,
     on_timeout: Callable[[], None] = lambda: None,
 ) -> Iterator[Wait]:
     """Yields a Wait for a command. `continues` is a sentence that says what goes on if the command stops waiting.
 
+    `timeout` is in milliseconds for a command that waits only once.
+
     WaitedTooLong becomes CommandFailed with EXIT_TIMED_OUT. Ctrl-C prints the sentence and is raised again, so that
     the command ends with EXIT_INTERRUPTED.
     """
-    deadline_s = math.inf if timeout_ms is None else time.monotonic() + timeout_ms / 1000
+    limit = Timeout(timeout) if isinstance(timeout, int) else timeout
+    deadline_s = math.inf if limit is None else limit.begin_wait()
     wait = Wait(cluster, deadline_s, continues[:1].lower() + continues[1:], outage_s_max)
     try:
         yield wait
     except WaitedTooLong:
         on_timeout()
-        message = f"not done after {humanize.exact_duration(timeout_ms or 0)}; {wait.unfinished}"
+        message = f"not done after {humanize.exact_duration(limit.ms if limit is not None else 0)}; {wait.unfinished}"
         raise CommandFailed(operation, message, EXIT_TIMED_OUT) from None
     except KeyboardInterrupt:
         print(with_tenant(f"\nDetached. {continues}"), file=sys.stderr)

@@ -20,10 +20,12 @@ from daemon.state.draft import Draft
 from daemon.state.quota import own_volume_refusal
 from daemon.state.services import has_own_volumes, is_global
 from daemon.state.task_spec import add_slot_to_volumes, named_mounts, spec_of
-from daemon.state.tasks import gone, named_volumes
+from daemon.state.tasks import alive, gone, named_volumes
 from daemon.state.tenants import host_refusal
 from proto import objects_pb2 as objects
 from proto.rules.levels import DATA_LEVEL
+from proto.rules.task_ends import may_still_run
+from proto.storage_pb2 import Claim
 from raft.store import Store
 from spec.volumes.storage import SEARCHING, full_name
 
@@ -139,14 +141,31 @@ def check_data_not_missing(volume: objects.Volume) -> None:
 
 def check_unused(volume: objects.Volume, tasks: Iterable[objects.Task], other_way: str = "") -> None:
     """Raises Refused (NOT_POSSIBLE) where one of the tasks mounts it."""
-    live_tasks = (task for task in tasks if not gone(task) and not task.fenced)
-    users = sorted({f"{task.app}/{task.service}" for task in live_tasks if uses(task, volume)})
+    using_tasks = [task for task in tasks if not gone(task) and not task.fenced and uses(task, volume)]
+    users = sorted({f"{task.app}/{task.service}" for task in using_tasks})
+    if users and all(task.status.state == objects.TASK_STATE_LOST for task in using_tasks):
+        raise Refused(
+            f"volume {full_name(volume)} may still be in use by {', '.join(users)}, on a host that does not answer; "
+            f"see `fairway volume why {full_name(volume)}`",
+            Kind.NOT_POSSIBLE,
+        )
     if users:
         raise Refused(
             f"volume {full_name(volume)} is in use by {', '.join(users)}; stop what uses it first: "
             f"`fairway scale {' '.join(f'{user}=0' for user in users)}`{other_way}",
             Kind.NOT_POSSIBLE,
         )
+
+
+def replaced_task_ids(draft: Draft, volume: objects.Volume) -> list[str]:
+    """Returns the tasks that may still serve the volume's earlier data, although they have been asked to stop or were
+    lost with their host. `volume` has the name under which they mount it."""
+    if volume.claim.state == Claim.STATE_EXPIRED:  # they were killed when its lease ran out
+        return []
+    table = draft.store.table(objects.Task)
+    stored_tasks = [*table.by("app", (volume.meta.tenant, volume.app)), *table.by("node", volume.node_id)]
+    tasks = filter(None, (draft.get(objects.Task, task.meta.id) for task in stored_tasks))
+    return sorted({task.meta.id for task in tasks if may_still_run(task) and not alive(task) and uses(task, volume)})
 
 
 def uses(task: objects.Task, volume: objects.Volume) -> bool:

@@ -31,6 +31,7 @@ from cli.ownership import confirm_take_over, describe_take_over, removed_service
 from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster, feature_level_of
 from connection.failure import (
     EXIT_FAILED,
@@ -87,7 +88,7 @@ def plan(options: argparse.Namespace) -> int:
 
 
 def deploy(options: argparse.Namespace) -> int:
-    timeout_ms = option_duration_ms("--timeout", options.timeout)
+    timeout = command_timeout(options)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
     stream = sys.stderr if options.output == "json" else sys.stdout
     home = connect(options)
@@ -99,7 +100,7 @@ def deploy(options: argparse.Namespace) -> int:
         for wave in waves:
             try:
                 with named_failures(wave.region):
-                    _deploy(options, wave, timeout_ms, settle_ms, stream)
+                    _deploy(options, wave, timeout, settle_ms, stream)
             except CommandFailed as error:
                 failure = error
                 wave.problem = error.message
@@ -107,7 +108,7 @@ def deploy(options: argparse.Namespace) -> int:
                 break
         if failure is not None and options.rollback and failure.exit_code not in _NO_ROLLBACK_EXIT_CODES:
             print(f"Rolling back: {failure}", file=stream)
-            failure.exit_code = _roll_back(waves, failure.exit_code, timeout_ms, stream)
+            failure.exit_code = _roll_back(waves, failure.exit_code, timeout.ms, stream)
     if options.output == "json":
         output.print_json([_to_json(wave) for wave in waves])
     else:
@@ -175,7 +176,7 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
-def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO) -> None:
+def _deploy(options: argparse.Namespace, wave: Wave, timeout: Timeout, settle_ms: int | None, stream: TextIO) -> None:
     operation = f"deploy {wave.app}"
     try:
         if options.rollback:
@@ -200,7 +201,7 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
     rollout = single.rollout_to_follow(wave.request, reply, settle_ms)
     success_message = f"Deployed {wave.app} in {wave.region}"
     rolls_back = wave.request.app.roll_back_on_failure
-    if follow_deploy(wave.cluster, rollout, reply, timeout_ms, stream, success_message, rolls_back) != EXIT_OK:
+    if follow_deploy(wave.cluster, rollout, reply, timeout, stream, success_message, rolls_back) != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 

@@ -15,10 +15,12 @@ import time
 
 from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import connect
-from cli.durations import option_duration_ms, since_unix_ms
+from cli.durations import since_unix_ms
 from cli.feature_level import require_level
 from cli.printing import humanize, output
+from cli.progress.replaced_tasks import wait_for_replaced_tasks
 from cli.progress.waiting import Wait, waiting
+from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster
 from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import data_backups_pb2 as messages
@@ -30,6 +32,7 @@ from spec.volumes.storage import MEMORY
 LIST_SECONDS_MAX = 600.0
 LEADERLESS_SECONDS_MAX = 120.0  # how long to keep waiting while the cluster has no leader
 LINE_EVERY_SECONDS = 30.0  # interval between progress lines without a terminal
+STOP_MS_DEFAULT = 600_000  # how long to wait for the tasks with the replaced data, without --timeout
 PRUNE_SECONDS_MAX = 86_400.0
 _MISSING_SOURCE_MESSAGE = "name a volume with --volume, or a target with --from for the state of the cluster"
 
@@ -67,7 +70,7 @@ def restore(options: argparse.Namespace) -> int:
 
         options.timeout = options.timeout or "10m"
         return changes.restore(options)
-    timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else None
+    timeout = command_timeout(options) if options.timeout else None
     request = messages.RestoreVolumeRequest(
         volume=options.volume,
         target=options.target,
@@ -90,7 +93,7 @@ def restore(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).RestoreVolume(request, timeout=LIST_SECONDS_MAX)
     if not reply.runs and not reply.problems and options.output != "json":
         print("No volume waits for a restore. Those of a lost host do once it is removed: fairway host rm --force HOST")
-    return follow(cluster, options, operation, reply, timeout_ms)
+    return follow(cluster, options, operation, reply, timeout)
 
 
 def remove(options: argparse.Namespace) -> int:
@@ -157,14 +160,14 @@ def follow(
     options: argparse.Namespace,
     operation: str,
     reply: messages.StartedBackups,
-    timeout_ms: int | None = None,
+    timeout: Timeout | None = None,
 ) -> int:
     """Waits for the started runs unless --detach is given, prints their results, and returns the exit code."""
     has_failures = bool(reply.problems)
     for problem in reply.problems:
         output.warn(problem)
     interrupt_note = "It continues in the cluster."
-    with waiting(cluster, operation, timeout_ms, interrupt_note, LEADERLESS_SECONDS_MAX) as wait:
+    with waiting(cluster, operation, timeout, interrupt_note, LEADERLESS_SECONDS_MAX) as wait:
         for entry in reply.runs:
             for warning in entry.warnings:
                 output.warn(warning)
@@ -175,6 +178,7 @@ def follow(
             if not options.detach:
                 entry.run.result.CopyFrom(_wait(wait, operation, entry))
             result = entry.run.result
+            wait_for_replaced_tasks(cluster, operation, result.stopping_task_ids, timeout or Timeout(STOP_MS_DEFAULT))
             for warning in result.warnings:
                 output.warn(warning)
             if result.error and not (getattr(options, "cancel", False) and result.postponed):

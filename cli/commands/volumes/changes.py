@@ -18,10 +18,10 @@ from cli.commands.inspect import fetch
 from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
 from cli.commands.volumes.schedule_options import SCHEDULES_FEATURE_NAME, policy_from_options
 from cli.connection import connect
-from cli.durations import option_duration_ms
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.waiting import waiting
+from cli.timeouts import command_timeout
 from connection.cluster import Cluster, feature_level_of
 from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.objects_pb2 import Volume
@@ -96,18 +96,21 @@ def remove(options: argparse.Namespace) -> int:
         )
         print(name)
         print_undo(reply.trash_id, "Its data are")
-    _warn_of_remaining_slot_volumes(cluster, options.names)
+    _warn_of_remaining_volumes(cluster, options.names)
     return EXIT_OK
 
 
-def _warn_of_remaining_slot_volumes(cluster: Cluster, names: Sequence[str]) -> None:
-    """Warns if per-slot volumes, such as `data.2`, remain after `data` was removed. They hold the actual data."""
+def _warn_of_remaining_volumes(cluster: Cluster, names: Sequence[str]) -> None:
+    """Warns of the empty volumes that have replaced removed ones, and of per-slot volumes, such as `data.2`, that
+    remain after `data` was removed. Those hold the actual data."""
     try:
         remaining_names = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
     except CommandFailed:  # the removal has succeeded all the same
         return
     if slots := sorted(name for name in remaining_names if slot_stem(name) in names):
         output.warn(f"the volumes of single tasks stay; to remove them: fairway volume rm {' '.join(slots)}")
+    for name in sorted({*names} & {*remaining_names} - {*map(slot_stem, slots)}):
+        output.warn(f"a service still mounts {name}, so it stays listed and starts empty with the next task")
 
 
 def grow(options: argparse.Namespace) -> int:
@@ -157,7 +160,7 @@ def clone(options: argparse.Namespace) -> int:
 
 def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation: str) -> Volume:
     """Waits while the cluster takes a temporary snapshot, makes the clone and removes the snapshot."""
-    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
+    command_timeout(options)  # validate it before changing anything
     reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, clone=options.name))
 
     def is_taken(source: Volume) -> bool:
@@ -250,7 +253,7 @@ def _is_settled(volume: Volume) -> bool:
 def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -> Volume:
     cluster = connect(options)
     operation = f"{verb} volume {options.volume}"
-    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
+    command_timeout(options)  # validate it before changing anything
     reply = cluster.ask(operation).ChangeVolume(ChangeVolumeRequest(volume=options.volume, **change))
     volume = wait_for_volume(cluster, options, operation, reply.volume_id, done)
     print_undo(reply.trash_id)
@@ -260,8 +263,9 @@ def _change(options: argparse.Namespace, verb: str, done: Done, **change: Any) -
 def wait_for_volume(
     cluster: Cluster, options: argparse.Namespace, operation: str, volume_id: str, done: Done
 ) -> Volume:
-    timeout_ms = option_duration_ms("--timeout", options.timeout)
-    with waiting(cluster, operation, timeout_ms, f"It continues; see: fairway volume why {volume_id}") as wait:
+    with waiting(
+        cluster, operation, command_timeout(options), f"It continues; see: fairway volume why {volume_id}"
+    ) as wait:
         for volume in wait.poll(lambda: fetch(cluster, "volume", volume_id).volumes[0], POLL_S_MAX):
             if problem := volume.failure.message or volume.problem:
                 raise CommandFailed(operation, problem)

@@ -8,22 +8,19 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from functools import partial
 
 from cli.commands.undo import list_trash, origin_of, print_undo
 from cli.commands.volumes.changes import wait_for_volume
 from cli.connection import connect
-from cli.durations import option_duration_ms
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
-from cli.progress.stages import ended
-from cli.progress.waiting import waiting
+from cli.progress.replaced_tasks import wait_for_replaced_tasks
 from cli.questions import agrees, asks_first
+from cli.timeouts import command_timeout
 from connection.cluster import Cluster
-from connection.failure import EXIT_FAILED, EXIT_OK, CommandFailed
+from connection.failure import EXIT_OK, CommandFailed
 from connection.plain_text import escape_controls
-from proto.control_pb2 import ListTasksRequest
-from proto.objects_pb2 import NODE_STATE_READY, Volume
+from proto.objects_pb2 import Volume
 from proto.trash_pb2 import (
     SECRET_CHOICE_KEEP,
     SECRET_CHOICE_RESTORE,
@@ -62,7 +59,7 @@ def ls(options: argparse.Namespace) -> int:
 def restore(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = "restore from the trash"
-    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
+    command_timeout(options)  # validate it before changing anything
     request = RestoreTrashRequest(
         ids=options.ids, into=options.into, into_app=options.into_app, secrets=_SECRET_CHOICES[options.secrets]
     )
@@ -75,7 +72,7 @@ def restore(options: argparse.Namespace) -> int:
 def rename(options: argparse.Namespace) -> int:
     cluster = connect(options)
     operation = f"rename {options.old}"
-    option_duration_ms("--timeout", options.timeout)
+    command_timeout(options)
     request = RenameVolumeRequest(
         old_name=options.old,
         new_name=options.new,
@@ -121,10 +118,7 @@ def _follow(
 
     for warning in reply.warnings:
         output.warn(warning)
-    timeout_ms = option_duration_ms("--timeout", options.timeout)
-    with waiting(cluster, operation, timeout_ms, "Tasks with the replaced data are still stopping.") as wait:
-        for task_id in reply.stopping_task_ids:
-            wait.until(partial(_has_stopped, cluster, operation, task_id))
+    wait_for_replaced_tasks(cluster, operation, reply.stopping_task_ids, command_timeout(options))
     for restored in reply.restored:
         wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
         if options.output != "json":
@@ -135,14 +129,3 @@ def _follow(
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
     return bool(reply.trash_id) and any(matches_id(entry.id, reply.trash_id) for entry in list_trash(cluster))
-
-
-def _has_stopped(cluster: Cluster, operation: str, task_id: str) -> bool:
-    """Returns whether the task has ended, or cannot be waited for because its host does not answer."""
-    try:
-        listing = cluster.read(operation).ListTasks(ListTasksRequest(service=task_id))
-    except CommandFailed as failure:
-        if failure.exit_code != EXIT_FAILED:
-            raise
-        return True  # its record has been deleted
-    return all(map(ended, listing.tasks)) or all(node.state != NODE_STATE_READY for node in listing.nodes)

@@ -26,7 +26,7 @@ from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
 from daemon.state.services import external_ids, external_name
 from daemon.state.storage_changes import change_storage, immutable_difference
-from daemon.state.tasks import ended, wanted
+from daemon.state.tasks import kept
 from daemon.state.trash import (
     editable_entry,
     entries_of_app,
@@ -38,7 +38,7 @@ from daemon.state.trash import (
 )
 from daemon.state.volume_group import Group, is_template
 from daemon.state.volume_operations import Action, check_may_start
-from daemon.state.volumes import bind, check_data_not_missing
+from daemon.state.volumes import bind, check_data_not_missing, replaced_task_ids, uses
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import host_for, plan_imported, volume_to_fill
 from daemon.workloads.commands.volumes import begin_roll_back, check_new_snapshot
@@ -94,6 +94,8 @@ def plan_restore_entries(draft: Draft, request: RestoreTrashRequest, is_admin: b
         transfers.append(Transfer(entry, request.into_app or app, name))
         if is_being_read(draft.store, entry):
             raise Refused(f"entry {entry.id} is being restored already", Kind.NOT_POSSIBLE)
+        if entry.is_whole:
+            check_may_start(entry.volume, Action.EXCHANGE, draft.store)
         if not has_held_data(entry.volume):
             raise Refused(f"the host of entry {entry.id} has not set it aside yet; start that host", Kind.NOT_POSSIBLE)
         if entry.volume.search.restored:
@@ -111,9 +113,13 @@ def plan_transfers(
             ids = " and ".join(transfer.source.id for transfer in transfers if transfer.key == key)
             raise Refused(f"{ids} are of the same volume; restore one at a time")
     planner = _RestorePlanner(draft, transfers)
+    stopping_ids: set[str] = set()
     by_app: dict[tuple[str, str], list[tuple[Transfer, Volume]]] = {}
     for transfer in transfers:
+        target = draft.store.table(Volume).unique("name", transfer.key)
         volume = planner.plan(transfer)
+        if target is not None and not _undeletes_snapshot(transfer):
+            stopping_ids.update(replaced_task_ids(draft, target))
         planner.reply.restored.add(volume_id=volume.meta.id, volume=transfer.full_name, source=transfer.source.id)
         if not _undeletes_snapshot(transfer) and not transfer.source.record.path:
             by_app.setdefault(transfer.key[:2], []).append((transfer, volume))
@@ -126,8 +132,7 @@ def plan_transfers(
                 volumes[0].refill.secret_ids.append(hold_secret(draft, file))
             else:
                 release_secret(draft, file)
-    changed_tasks = filter(None, draft.changed(Task).values())
-    planner.reply.stopping_task_ids.extend(task.meta.id for task in changed_tasks if not (wanted(task) or ended(task)))
+    planner.reply.stopping_task_ids.extend(sorted(stopping_ids))
     return planner.reply
 
 
@@ -201,6 +206,14 @@ class _RestorePlanner:
         check_may_start(target, Action.EXCHANGE, self._draft.store)
         if in_trash(target):
             raise Refused(f"volume {name} is in the trash itself; name another one", Kind.NOT_POSSIBLE)
+        for task in self._draft.store.table(Task).by("node", target.node_id):
+            if kept(task) and uses(task, target):  # it must not be replaced, and would go on with the old data
+                host = self._nodes[task.node_id].meta.name
+                raise Refused(
+                    f"{host} does not answer, and may still run {task.app}/{task.meta.name} on volume {name}. Start "
+                    f"that host, or give up its tasks with `fairway host drain {host}`",
+                    Kind.NOT_POSSIBLE,
+                )
         if is_template(self._draft, target) and source.volume.node_id:
             raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
 
@@ -266,6 +279,8 @@ class _RestorePlanner:
             set_labels(volume.meta, target.meta.labels)
         for name in ("trash", "settings", "kept_until_unix_ms", "anonymous", "source", "failure", "problems"):
             volume.ClearField(name)
+        if target is not None or not transfer.is_undo:  # they belong to the name
+            volume.former_names[:] = target.former_names if target is not None else ()
         volume.app = transfer.app
         volume.meta.name = transfer.name
         if owner is not None and (target is not None or _stays_anonymous(transfer)):

@@ -15,7 +15,7 @@ from daemon.state import claims
 from daemon.state.backups import is_guarded
 from daemon.state.draft import Draft
 from daemon.state.task_steps import stop_and_replace
-from daemon.state.tasks import alive
+from daemon.state.tasks import alive, kept, resumable, wanted
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Node, Task, Volume
 from proto.storage_pb2 import VolumeFind
@@ -100,11 +100,16 @@ def _end(volume: Volume) -> None:
 
 
 def stop_users(draft: Draft, volume: Volume, why: str) -> None:
-    """Replaces the tasks that use the volume on its current host."""
-    if volume.node_id:
-        for stored in draft.store.table(Task).by("node", volume.node_id):
-            if (task := draft.get(Task, stored.meta.id)) is not None and alive(task) and uses(task, volume):
-                stop_and_replace(draft, task, why)
+    """Replaces the tasks that use the volume on its current host. A lost one is stopped when that host returns."""
+    for stored in draft.store.table(Task).by("node", volume.node_id) if volume.node_id else ():
+        if (task := draft.get(Task, stored.meta.id)) is None or not uses(task, volume) or kept(task):
+            continue
+        needs_replacement = alive(task) or (resumable(task) and wanted(task))
+        if task.HasField("absence"):
+            task = draft.edit(task)
+            task.ClearField("absence")
+        if needs_replacement:
+            stop_and_replace(draft, task, why)
 
 
 def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:

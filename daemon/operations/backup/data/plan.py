@@ -40,6 +40,7 @@ from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.storage_changes import require
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_operations import Action, why_blocked
+from daemon.state.volumes import replaced_task_ids
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
 from proto.data_backups_pb2 import (
     BackUpClusterRequest,
@@ -279,6 +280,7 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
         elif run.load or run.restore.kind != DUMP:
             status.restored.CopyFrom(run)
             accept_present(draft, volume)
+        run.result.stopping_task_ids[:] = replaced_task_ids(draft, volume)
 
 
 def _compare_size(status: BackupStatus, run: BackupRun) -> None:
