@@ -18,16 +18,16 @@ from daemon.state import claims, unused_data
 from daemon.state.backup_problems import explain_backups
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node, find_volume
-from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
-from daemon.state.trash import entries_of_app, has_trash, mark_removed, new_record
-from daemon.state.volume_group import Group, is_template, users_of
+from daemon.state.trash import entries_of_app, has_trash, new_record
+from daemon.state.volume_group import Group, is_template
 from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
 from daemon.workloads.commands.conversion import convert
 from daemon.workloads.commands.standalone import new_volume
+from daemon.workloads.commands.volume_removal import remove
 from daemon.workloads.commands.volume_schedules import change_schedule
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
@@ -49,7 +49,7 @@ from spec.volumes.storage import (
     lag_ms,
     snapshot_id,
 )
-from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
+from spec.volumes.trash import can_be_kept, listed_snapshots
 
 # By the field of `ChangeVolumeRequest.change`.
 _ACTIONS = {
@@ -100,7 +100,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         case "move":
             _move(draft, volume, find_node(store, request.move), request.force)
         case "remove" if request.remove:
-            _remove(draft, volume, request.force)
+            remove(draft, volume, request.force)
         case "reset" if request.reset:
             _reset(draft, volume)
         case "convert":
@@ -284,7 +284,9 @@ def _reset(draft: Draft, volume: Volume) -> None:
     if volume.HasField("search"):
         give_up_data(draft, volume, f"volume {volume.meta.name} was reset")
     elif not (status.awaited or status.loading):
-        raise _refusal(volume, "is not missing its data; to empty it, import an empty archive with --replace")
+        raise _refusal(
+            volume, "is not missing its data; to empty it, scale its services to 0 and run `fairway volume rm`"
+        )
     if volume.HasField("backup_status"):
         status.awaited = status.loading = False
         # A new backup series begins, or else backups of the empty volume would expire those with the data.
@@ -301,22 +303,6 @@ def give_up_data(draft: Draft, volume: Volume, reason: str) -> None:
     volume.problem = ""
     volume.unchanged = False
     volume.ClearField("search")
-
-
-def _remove(draft: Draft, volume: Volume, force: bool) -> None:
-    slot = volume.meta.name.rpartition(".")[2]
-    nodes = _nodes(draft.store)
-    for service, _ in users_of(draft, volume):
-        is_per_slot = has_own_volumes(service.spec) and slot.isdecimal()
-        if not is_per_slot or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
-            advice = "first take the volume out of that service in the Compose file, and deploy"
-            raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
-    check_unused(volume, draft.store.table(objects.Task))
-    if in_trash(volume) and not force:
-        raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
-    if volume.removing and force:  # its hosts have failed to delete it, so only its record is deleted
-        draft.delete(volume)
-    mark_removed(draft, volume)
 
 
 def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:

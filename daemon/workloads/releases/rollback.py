@@ -31,6 +31,7 @@ from daemon.state.releases import (
 )
 from daemon.state.routes import check_routes
 from daemon.state.services import external_name, is_global, is_job
+from daemon.state.volume_renames import current_names, follow_renames
 from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.restart import with_restart
 from daemon.workloads.deploy.diff import spec_changes
@@ -73,7 +74,10 @@ def plan_rollback(
     target = cipher.opened(require_specs(_target(store, stored, rollback.to_release)))
     running = {name: cipher.opened(service) for name, service in services_of(store, stored).items()}
     app = _app_of(target)
+    renames = current_names(store, app.tenant, app.name, app.services.values())
     for name in sorted(app.services):
+        for old_name, new_name in follow_renames(app.services[name], renames).items():
+            reply.warnings.append(f"volume {old_name} was renamed, so {name} mounts {new_name}")
         reply.warnings.extend(_choose_file_versions(store, target, app.services[name], running.get(name), rollback))
         _refresh_external_networks(store, target, app.services[name])
         _choose_replicas(store, name, app.services[name], running.get(name), current.services.get(name))

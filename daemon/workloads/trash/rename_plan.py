@@ -15,6 +15,7 @@ from daemon.state.lookup import find_volume
 from daemon.state.trash import entries_of_app, generated_secrets, mark_removed, new_record
 from daemon.state.volume_group import users_of
 from daemon.state.volume_operations import Action, check_may_start
+from daemon.state.volume_renames import note_rename
 from daemon.state.volumes import check_unused
 from daemon.workloads.trash.restore_plan import Transfer, plan_transfers
 from daemon.workloads.trash.secrets import Reseal
@@ -30,6 +31,7 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
     if request.old_name == request.new_name or not (request.old_name and request.new_name):
         raise Refused("the old and the new name must differ")
     transfers = _app_transfers(draft, request) if request.app else _volume_transfers(draft, request)
+    has_data = any(_has_lasting_data(transfer.source.volume) for transfer in transfers)
     for transfer in [*transfers]:
         source = transfer.source.volume
         target = draft.store.table(Volume).unique("name", transfer.key)
@@ -39,20 +41,26 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
             continue
         if target.meta.id == source.meta.id:
             raise Refused("the old and the new name must differ")
-        if not has_held_data(source) or source.storage.driver == MEMORY:
-            if not request.app:
+        if not _has_lasting_data(source):  # as the template of a volume for each task
+            if not (request.app or has_data):
                 raise Refused(f"volume {full_name(source)} has no data to give to {transfer.full_name}", Kind.CONFLICT)
             transfers.remove(transfer)
             mark_removed(draft, draft.edit(source))
+            note_rename(draft, source, target)
         elif has_held_data(target) and not request.replace:
             message = f"volume {transfer.full_name} exists; with --replace its data go to the trash"
             raise Refused(message, Kind.CONFLICT)
     reply = plan_transfers(draft, transfers, SECRET_CHOICE_RESTORE if request.app else request.secrets, reseal)
     for transfer, restored in zip(transfers, reply.restored, strict=True):
         restored.source = transfer.source.origin
+        note_rename(draft, transfer.source.volume, draft.get(Volume, restored.volume_id) or Volume())
         if last_backups(transfer.source.volume):
             reply.warnings.append(f"the backups so far keep the name {restored.source}")
     return reply
+
+
+def _has_lasting_data(volume: Volume) -> bool:
+    return has_held_data(volume) and volume.storage.driver != MEMORY
 
 
 def _as_entry(draft: Draft, volume: Volume) -> Entry:

@@ -22,6 +22,7 @@ from daemon.state.routes import check_routes
 from daemon.state.services import is_job, network_of, task_relevant_spec, volume_of
 from daemon.state.task_spec import spec_of_any
 from daemon.state.tasks import named_volumes
+from daemon.state.volume_renames import current_names, follow_renames
 from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -149,6 +150,7 @@ def plan_revert(
     holder."""
     reverted_service = deepcopy(service)
     reverted_service.spec.CopyFrom(revision.spec)
+    follow_renames(reverted_service.spec, current_names(store, service.meta.tenant, service.app, [revision.spec]))
     reverted_service.spec.replicas = service.spec.replicas
     for name in ("autoscale", "zones"):
         reverted_service.spec.ClearField(name)
