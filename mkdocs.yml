@@ -79,6 +79,7 @@ nav:
           - reference/devices.md
       - Data:
           - reference/volumes.md
+          - reference/volume-operations.md
           - reference/trash.md
           - reference/storage.md
           - reference/failover.md
