@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import time
 from dataclasses import dataclass
 
 from cli.catalogue.command import DefaultValue
@@ -18,10 +17,10 @@ class Timeout:
     for_each_wait: bool = False
     _deadline_s: float | None = None
 
-    def begin_wait(self) -> float:
-        """Returns the deadline, on the monotonic clock, of a wait that begins now."""
+    def begin_wait(self, now_s: float) -> float:
+        """Returns the deadline of a wait that begins now."""
         if self._deadline_s is None or self.for_each_wait:
-            self._deadline_s = time.monotonic() + self.ms / 1000
+            self._deadline_s = now_s + self.ms / 1000
         return self._deadline_s
 
 

@@ -84,7 +84,7 @@ def waiting(
     the command ends with EXIT_INTERRUPTED.
     """
     limit = Timeout(timeout) if isinstance(timeout, int) else timeout
-    deadline_s = math.inf if limit is None else limit.begin_wait()
+    deadline_s = math.inf if limit is None else limit.begin_wait(time.monotonic())
     wait = Wait(cluster, deadline_s, continues[:1].lower() + continues[1:], outage_s_max)
     try:
         yield wait
