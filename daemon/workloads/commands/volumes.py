@@ -15,6 +15,7 @@ from daemon.leader.orchestration.placement.volume_failover import VolumePlacemen
 from daemon.leader.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims, unused_data
+from daemon.state.anonymous_volumes import follow_tasks
 from daemon.state.backup_problems import explain_backups
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node, find_volume
@@ -25,6 +26,7 @@ from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
+from daemon.workloads.commands.anonymous_moves import volumes_moving_with
 from daemon.workloads.commands.conversion import convert
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_removal import remove
@@ -78,7 +80,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     if (action := _ACTIONS.get(request.WhichOneof("change") or "")) is None:
         raise Refused("the request names no change")
     check_may_start(volume, action, store)
-    if volume.HasField("anonymous") and request.WhichOneof("change") in ("move", "convert", "adopt"):
+    if volume.HasField("anonymous") and request.WhichOneof("change") in ("convert", "adopt"):
         raise _refusal(volume, "is anonymous; give it a name first with `fairway volume rename`")
     volume.ClearField("failure")
     level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
@@ -98,7 +100,9 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         case "clone":
             volume = _clone(draft, volume, request.clone, request.from_snapshot)
         case "move":
-            _move(draft, volume, find_node(store, request.move), request.force)
+            target = find_node(store, request.move)
+            for member in (volume, *volumes_moving_with(draft, volume, target)):
+                _move(draft, draft.edit(member), target, request.force)
         case "remove" if request.remove:
             remove(draft, volume, request.force)
         case "reset" if request.reset:
@@ -357,7 +361,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     if volume.HasField("failure"):
         yield f"Last failure: {volume.failure.message}."
     if volume.HasField("anonymous"):
-        yield "It is anonymous: a task that has to start on another host gets an empty one, and this goes to the trash."
+        when = "while its host is down " * follow_tasks(store)
+        yield f"It is anonymous: a task that starts elsewhere {when}gets an empty one, and this goes to the trash."
     elif reason := group.why_pinned(automatic=True):
         yield f"Its tasks wait when its host is down or drained: {reason}."
     elif fails_over(volume.storage):

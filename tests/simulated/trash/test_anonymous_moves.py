@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from proto.storage_pb2 import Claim
-from tests.simulated.data_backups.app import read, stop, write
-from tests.simulated.trash.app import deploy, entries
+from tests.simulated.data_backups.app import read, refused, stop, write
+from tests.simulated.releases.apps import compose, service
+from tests.simulated.trash.app import deploy, down, entries, follow, wait_entries
 from tests.simulated.volumes import Data
 
 NAME = "db/s.1@data-db"
@@ -169,6 +170,67 @@ def test_replicas_of_one_host_move_in_turn(workers):
     assert min(counts) == 2
     for task in workers.serving("db/s"):
         assert workers.container(task).read("/data/db/rows") == task.meta.name.encode()
+
+
+def test_an_operator_moves_them(workers):
+    old = filled(workers, volumes=["/data/files"])
+    new, last = (host for host in workers.hosts[1:] if host is not old)
+    workers.fairway("volume", "move", NAME, new.name)
+    assert (home(workers), read(workers, "db/rows")) == (new, "mine")
+    write(workers, files__photo="a cat")
+    stop(workers)
+    workers.fairway("host", "drain", new.name)
+    assert NAME in refused(workers, "host", "rm", new.name)
+    workers.fairway("volume", "move", NAME, last.name)
+    workers.fairway("scale", "db/s=1")
+    assert (home(workers), read(workers, "db/rows"), read(workers, "files/photo")) == (last, "mine", "a cat")
+
+
+def test_they_do_not_move_away_from_a_named_volume(workers):
+    old = filled(workers, named={"data": {}})
+    other = next(host for host in workers.hosts[1:] if host is not old)
+    assert "volume db/data is; move that one" in refused(workers, "volume", "move", NAME, other.name)
+
+
+def test_a_sidecar_takes_its_own_along(workers):
+    workers.load_image()
+    sidecar = service(1, network_mode="service:main", volumes=["/data"], command=["sleep", "infinity"], init=True)
+    workers.deploy(compose({"main": service(1), "s": sidecar}))
+    (old := workers.container(workers.serving("shop/s")[0])).write("/data/rows", b"mine")
+    workers.fairway("host", "drain", old.host.name)
+    workers.wait_serving("shop/s", 1)
+    assert workers.container(workers.serving("shop/s")[0]).read("/data/rows") == b"mine"
+
+
+def test_a_project_file_that_the_task_has_changed_comes_along(workers):
+    (workers.folder / "settings.json").write_text("{}")
+    old = filled(workers, volumes=["./settings.json:/data/settings.json"])
+    workers.sleep(3)
+    write(workers, **{"settings.json": "changed"})
+    workers.sleep(25)
+    workers.fairway("host", "drain", old.name)
+    assert (read(workers, "settings.json"), read(workers, "db/rows")) == ("changed", "mine")
+
+
+def test_a_volume_that_has_moved_outlasts_a_power_cut_and_a_removal(workers):
+    workers.fairway("host", "drain", filled(workers).name)
+    home(workers).cut_power()
+    workers.sleep(30)
+    workers.make_whole()
+    assert read(workers, "db/rows") == "mine"
+    down(workers)
+    follow(workers, deploy(workers, named={}))
+    assert read(workers, "db/rows") == "mine"
+
+
+def test_the_data_are_in_the_trash_if_their_host_stays_down_during_the_move(workers):
+    old, _, _ = interrupted(workers, "releasing")
+    old.cut_power()
+    wait_left(workers, old)
+    assert read(workers, "db/rows") is None
+    workers.make_whole()
+    workers.fairway("trash", "restore", wait_entries(workers, 1)[0]["id"])
+    assert read(workers, "db/rows") == "mine"
 
 
 STAGES = {
