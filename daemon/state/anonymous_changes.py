@@ -8,21 +8,21 @@ host for a while, so that a removal can be undone.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from copy import deepcopy
 
 from daemon.state.anonymous_volumes import ending_with, is_mounted, of_service
 from daemon.state.data_changes import data_loss
 from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
+from daemon.state.removed_data import removed_data_warnings
 from daemon.state.services import has_own_volumes, is_job
 from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import alive, named_volumes, wanted
 from daemon.state.transitions import is_leaving
-from daemon.state.trash import entries_of_app, has_trash, removal_of
+from daemon.state.trash import has_trash, removal_of
 from proto.objects_pb2 import App, Image, Mount, Service, Volume
 from proto.releases_pb2 import Loss
-from proto.storage_pb2 import Trashed
 from spec.formatting import names_text
 from spec.volumes.anonymous import anonymous_name, anonymous_targets, is_within, normal_target
 from spec.volumes.storage import full_name
@@ -37,7 +37,7 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
     for after in changed_services:
         before = draft.store.get(Service, after.meta.id)
         yield from (f"service {after.meta.name}: {message}" for message in _service_warnings(draft, before, after))
-    yield from _trashed_data_warnings(draft, changed_services)
+    yield from removed_data_warnings(draft, changed_services)
 
 
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
@@ -198,18 +198,3 @@ def _hidden_file_warnings(draft: Draft, before: Service, after: Service) -> Iter
             f"{names_text(paths, 'paths')} will have the new image's files only if no task has written there; "
             "`fairway deploy --renew-anon-volumes` renews them regardless"
         )
-
-
-def _trashed_data_warnings(draft: Draft, changed_services: Sequence[Service]) -> Iterator[str]:
-    """Warns about a new service whose anonymous volumes went to the trash when it was removed earlier."""
-    for service in (service for service in changed_services if service.meta.id not in draft.store.table(Service)):
-        entries = entries_of_app(draft.store, service.meta.tenant, service.app)
-        removed_entries = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
-        newest_entry = next(
-            (entry for entry in removed_entries if entry.volume.anonymous.service == service.meta.name), None
-        )
-        if newest_entry is not None and not ending_with(draft, service):
-            yield (
-                f"service {service.meta.name} starts without the data that it had in anonymous volumes; to get them "
-                f"back: `{undo_command(newest_entry.id.partition('-')[0])}`"
-            )
