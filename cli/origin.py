@@ -5,12 +5,14 @@ It does not run Git, which may not be installed and rejects repositories of othe
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 from collections.abc import Iterable
 from pathlib import Path
 
 from proto import objects_pb2
+from proto.process.birth_time import birth_time_ns
 
 CONFIG_BYTES_MAX = 1 << 20
 _FINGERPRINT_CHARACTERS = 20
@@ -28,6 +30,9 @@ def origin_of(folder: Path, named: bool, machine_id: Path = Path("/etc/machine-i
     machine = _read_text(machine_id).strip()
     origin = objects_pb2.Origin(named=named, machine=_fingerprint("machine", machine) if machine else "")
     resolved = folder.resolve()
+    with contextlib.suppress(OSError):
+        if born_ns := birth_time_ns(resolved):  # a later folder may get the same inode number
+            origin.inodes.append(_fingerprint("inode", machine, str(resolved.stat().st_ino), str(born_ns)))
     root = next((parent for parent in (resolved, *resolved.parents) if (parent / ".git").exists()), None)
     remotes = sorted({repository(url) for url in _remotes(root / ".git")}) if root is not None else []
     if root is not None and remotes:

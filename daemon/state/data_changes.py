@@ -76,7 +76,7 @@ def renamed_volumes(store: Store, tenant: str, app: control.AppSpec) -> Iterator
 
 
 def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin | None) -> Iterator[str]:
-    """Warns if the app seems renamed, by `name` in the file or by its folder, since volumes belong to its name."""
+    """Warns if a new app comes from the folder of one that has data, since volumes belong to an app's name."""
     table = store.table(Volume)
     keys = {key for key, spec in app.volumes.items() if not spec.external}
     if not keys or table.by("app", (tenant, app.name)):
@@ -85,23 +85,27 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
         {volume.app for volume in table if volume.meta.tenant == tenant and volume.meta.name in keys} - {""}
     ):
         volumes = [volume for volume in table.by("app", (tenant, other)) if not in_trash(volume)]
-        names = {_slot_volume_base(volume.meta.name) or volume.meta.name for volume in volumes}
         other_app = store.table(App).unique("name", (tenant, other))
         if other_app is not None:
-            is_same_app = origin is not None and not {*origin.folders}.isdisjoint(other_app.origin.folders)
-            services = {service.meta.name for service in store.table(Service).by("app", (tenant, other))}
-            is_same_app = is_same_app or (services == app.services.keys() and keys <= names)
-            is_same_app = is_same_app and not other_app.lifetime_ms
-        else:  # the other app is removed, so only its volume names can be compared
-            is_same_app = keys <= names or names <= keys
-        if is_same_app and (names_with_data := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
+            is_same_project = _is_same_folder(origin, other_app.origin) and not other_app.lifetime_ms
+        elif origins := [volume.origin for volume in volumes if volume.origin.folders]:
+            is_same_project = any(_is_same_folder(origin, earlier) for earlier in origins)
+        else:  # an older version has removed the app and forgotten its origin, so only volume names can be compared
+            names = {_slot_volume_base(volume.meta.name) or volume.meta.name for volume in volumes}
+            is_same_project = keys <= names or names <= keys
+        if is_same_project and (with_data := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
             label = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
+            condition = f", once {other} no longer runs" if other_app else ""
             yield (
                 f"app {app.name} starts with the empty {label}; if it was called {other} before, its data are in "
-                f"{_format_volume(names_with_data)}. To bring them and its generated secrets along: "
-                f"{f'`fairway rm {other}`, then ' if other_app else ''}"
+                f"{_format_volume(with_data)}. To bring them and its generated secrets along{condition}: "
                 f"`fairway volume rename --app {other} {app.name} --replace`"
             )
+
+
+def _is_same_folder(origin: Origin | None, other: Origin) -> bool:
+    """Returns whether both are one place in a Git repository, or one folder of a machine, even under a new name."""
+    return origin is not None and not {*origin.folders, *origin.inodes}.isdisjoint([*other.folders, *other.inodes])
 
 
 def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:

@@ -42,6 +42,7 @@ def merge_origins(stored: objects.Origin, incoming: objects.Origin) -> objects.O
         repositories=_newest(incoming.repositories, stored.repositories),
         folders=_newest(incoming.folders, stored.folders),
         machine=incoming.machine,
+        inodes=_newest(incoming.inodes, stored.inodes),
     )
 
 

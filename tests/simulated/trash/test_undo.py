@@ -170,12 +170,9 @@ def test_a_renamed_app_is_told_how_to_get_its_data_and_password(cluster, old_run
     first = password(cluster)
     if not old_runs:
         down(cluster)
-    (folder := cluster.folder / "handbook").mkdir()
     file = json.loads((cluster.folder / "compose.yaml").read_text())
-    del file["name"], file["volumes"]["further"], file["services"]["s"]["volumes"][1]
-    (folder / "compose.yaml").write_text(json.dumps(file))
-    deployed = cluster.fairway("deploy", str(folder / "compose.yaml"))
-    assert "handbook is a new app" in deployed.stdout
+    del file["volumes"]["further"], file["services"]["s"]["volumes"][1]
+    deployed = cluster.deploy(json.dumps({**file, "name": "handbook"}))
     if old_runs:
         assert "fairway rm db" in follow(cluster, deployed, ok=False).stderr
         cluster.fairway("rm", "db")

@@ -104,6 +104,9 @@ def _remove_app(draft: Draft, app: objects.App, used_ids: Callable[[], Collectio
     if app.lifetime_ms:
         for image in draft.store.table(objects.Image).grouped(_app_of_image, key):
             draft.delete(image)
+    for volume in draft.store.table(objects.Volume).by("app", key):
+        if volume.origin != app.origin and draft.get(objects.Volume, volume.meta.id) is not None:
+            draft.edit(volume).origin.CopyFrom(app.origin)  # a deploy under another name recognises its data by this
     draft.delete(app)
     return True
 

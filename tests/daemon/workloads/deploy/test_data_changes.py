@@ -142,7 +142,13 @@ def test_the_scratch_volume_of_a_drill_is_not_taken_for_unmounted_data():
 
 @pytest.mark.parametrize(
     ("down", "folder", "service", "told"),
-    [(False, "here", "pg", True), (False, "there", "pg", False), (False, "there", "db", True), (True, "", "db", True)],
+    [
+        (False, "here", "pg", True),
+        (False, "there", "pg", False),
+        (False, "there", "db", False),
+        (True, "here", "pg", True),
+        (True, "there", "db", False),
+    ],
 )
 def test_an_app_under_another_name(down, folder, service, told):
     model, renamed = running(app()), app(service=service)
@@ -152,9 +158,17 @@ def test_an_app_under_another_name(down, folder, service, told):
         model.settle()
     renamed.name = "store"
     words = "app store starts with the empty volume store/data; if it was called shop before, "
-    words += "its data are in volume shop/data. To bring them and its generated secrets along: "
-    words += "`fairway rm shop`, then " * (not down) + "`fairway volume rename --app shop store --replace`"
+    words += "its data are in volume shop/data. To bring them and its generated secrets along"
+    words += ", once shop no longer runs" * (not down) + ": `fairway volume rename --app shop store --replace`"
     assert said(model.deploy(renamed, objects.Origin(folders=[folder]))) == words * told
+
+
+def test_a_removed_app_whose_origin_is_not_known_is_compared_by_its_volumes():
+    model, renamed = running(app()), app()
+    model.apply(transaction_of(plan_remove_app, Draft(model.store, 0, str), control.RemoveAppRequest(app="shop")))
+    model.settle()
+    renamed.name = "store"
+    assert "if it was called shop before" in said(model.deploy(renamed, objects.Origin(folders=["there"])))
 
 
 def test_anonymous_data_outlast_tasks_that_fail_to_start():
