@@ -30,7 +30,7 @@ from proto.rules.levels import (
 from proto.rules.primary import has_primary_probe
 from spec.exports import uses_regions
 from spec.volumes.backup_policies import SEVERAL_TARGETS
-from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+from spec.volumes.backups import DATA_SAFETY_KEYS, RECOVERY_KEYS, needs_data_safety_level, needs_recovery_level
 from spec.volumes.storage import is_tracked
 
 FIRST_NEW_FIELD = 40  # in every message of proto/http.proto, fields from this number on need MONITORING_LEVEL
@@ -102,6 +102,7 @@ _SERVICE_FEATURES: tuple[tuple[int, str, Callable[[objects.ServiceSpec], object]
     (RECOVERY_LEVEL, RECOVERY_KEYS, lambda spec: needs_recovery_level(spec.backup)),
     (RELEASES_LEVEL, "secrets as variables", lambda spec: any(file.variable for file in spec.container.files)),
     (PRIMARY_LEVEL, "primary probes", has_primary_probe),
+    (DATA_SAFETY_LEVEL, DATA_SAFETY_KEYS, lambda spec: needs_data_safety_level(spec.backup)),
 )
 _VOLUME_FEATURES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = (
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),

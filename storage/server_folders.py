@@ -23,7 +23,7 @@ FOLDERS_MAX = 1000  # search limit
 ENTRIES_MAX = 10_000  # search limit per folder
 TABLESPACES_MAX = 100  # the files of any further tablespaces are backed up beside the dump
 _POSTGRES = "PG_VERSION"
-_MARKERS = {_POSTGRES: "postgres", "ibdata1": "mariadb", "WiredTiger": "mongodb"}
+_MARKERS = {_POSTGRES: ("postgres",), "ibdata1": ("mariadb", "mysql"), "WiredTiger": ("mongodb",)}  # with their recipes
 _POSTGRES_DATA = ("base", "global", "log", "postmaster.pid", "postmaster.opts", "current_logfiles", "standby.signal")
 _TABLESPACE = re.compile(r"PG_[\d.]+_\d{9}")  # the server's version, and the date of its catalog
 
@@ -57,7 +57,7 @@ def server_patterns(top: Path, recipe: str = "") -> list[str]:
     patterns = []
     for folder, marker in _server_folders(top):
         is_stopped = marker == _POSTGRES and not os.path.lexists(top / folder / "postmaster.pid")
-        if is_stopped or recipe not in ("", _MARKERS[marker]):
+        if is_stopped or recipe not in ("", *_MARKERS[marker]):
             continue
         names = ["" if folder.parts else "*"]
         if marker == _POSTGRES:
@@ -69,6 +69,11 @@ def server_patterns(top: Path, recipe: str = "") -> list[str]:
             patterns += [literal_pattern(str(path)) for path in _tablespaces(top, folder)]
         patterns += [str(PurePosixPath(*map(literal_pattern, folder.parts), name)) for name in names]
     return patterns
+
+
+def fitting_recipes(top: Path) -> list[str]:
+    """Returns the recipes that may fit the servers' folders in the volume."""
+    return sorted({recipe for _, marker in _server_folders(top) for recipe in _MARKERS[marker]})
 
 
 def _tablespaces(top: Path, server: PurePosixPath) -> Iterator[PurePosixPath]:

@@ -10,8 +10,10 @@ collects its errors.
 
 from __future__ import annotations
 
+import glob
 import re
 from collections.abc import Iterator, Sequence
+from fnmatch import fnmatchcase
 from typing import Any
 
 from proto.data_backups_pb2 import BackupAccess, BackupHooks, BackupRun
@@ -76,6 +78,7 @@ _HOOKS = Table(
     Field("after", "after", _Hook(), "Runs in the task afterwards, also when the backup has failed"),
     Field("dump", "dump", _Hook(), "Its output is backed up, with the volume's other files"),
     Field("load", "load", _Hook(), "Reads that output from standard input in a restore"),
+    Field("ready", "ready", _Hook(), "Is repeated until it succeeds, before `load` and before a restore ends"),
     Field(
         "exclude", "exclude", TextList(_Pattern()), "Paths in the volume that are left out; `*` and `**` are wildcards"
     ),
@@ -90,8 +93,8 @@ class _Hooks(Part):
     def check(self, value: Any, at: KeyPath) -> None:
         if value.HasField("dump") != value.HasField("load"):
             at.refuse("needs both dump and load, or the backup could not be restored")
-        if value.HasField("ready"):
-            at.refuse("has a command that only a recipe may set")
+        if value.recipe and value.HasField("ready"):
+            at.refuse("has both a recipe and ready; the recipe brings its own")
         if value.recipe and value.HasField("dump"):
             at.refuse("has both a recipe and dump; remove one of them")
         super().check(value, at)
@@ -124,6 +127,14 @@ def needs_recovery_level(hooks: BackupHooks) -> bool:
     return bool(hooks.recipe or hooks.exclude or hooks.HasField("check") or hooks.timeout_ms)
 
 
+DATA_SAFETY_KEYS = "the recipes mysql and mongodb, and ready of backups"
+
+
+def needs_data_safety_level(hooks: BackupHooks) -> bool:
+    """Returns whether the settings use one of DATA_SAFETY_KEYS, which older hosts do not support."""
+    return hooks.recipe in ("mysql", "mongodb") or hooks.HasField("ready")
+
+
 def is_relative_path(path: str) -> bool:
     """Returns whether the path is relative and normalized, and so cannot escape its base folder."""
     return "\0" not in path and {"", ".", ".."}.isdisjoint(path.split("/"))
@@ -132,6 +143,27 @@ def is_relative_path(path: str) -> bool:
 def literal_pattern(path: str) -> str:
     """Returns a glob pattern that matches only this path."""
     return re.sub(r"[*?\[\\]", r"\\\g<0>", path)
+
+
+def is_excluded(path: str, patterns: Sequence[str]) -> bool:
+    """Returns whether one of the patterns of `exclude` matches the path, or a folder above it."""
+    parts = path.split("/")
+
+    def matches(pattern: str) -> bool:
+        counts = {0}  # of the path's parts that the pattern so far can stand for
+        for word in pattern.split("/"):
+            if word == "**":
+                counts = {*range(min(counts), len(parts) + 1)}
+                continue
+            # restic's patterns escape with a backslash, and negate a class with ^.
+            word = re.sub(r"\\(.)|\[\^", lambda match: glob.escape(match[1]) if match[1] else "[!", word)
+            if not (
+                counts := {count + 1 for count in counts if count < len(parts) and fnmatchcase(parts[count], word)}
+            ):
+                return False
+        return True
+
+    return any(map(matches, patterns))
 
 
 def is_folder(repository: str) -> bool:

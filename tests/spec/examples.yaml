@@ -273,6 +273,7 @@ services:
         after: "true"
         dump: [cat, /etc/hosts]
         load: wc -c
+        ready: "true"
         exclude: [cache, "**/*.log"]
         check: "true"
         timeout: 20m

@@ -43,6 +43,7 @@ exec start-stop-daemon -S -c service -n none -a /bin/sh -- -e /entrypoint
 MARIADB = """
 set -- --datadir=/data/mysql --socket=/tmp/mysql.sock --innodb-log-file-size=4m --innodb-buffer-pool-size=16m
 if [ ! -d /data/mysql/mysql ]; then
+  [ -z "$MARIADB_RANDOM_ROOT_PASSWORD" ] || MARIADB_ROOT_PASSWORD=$(head -c 9 /dev/urandom | md5sum | cut -c1-20)
   mariadb-install-db --basedir=/usr --auth-root-authentication-method=normal --skip-test-db --force "$@"
   mariadbd "$@" --skip-networking &
   until mariadb -hlocalhost -uroot -e 'select 1' 2>/dev/null; do sleep 0.2; done
@@ -57,6 +58,38 @@ if [ ! -d /data/mysql/mysql ]; then
   wait
 fi
 exec mariadbd "$@"
+"""
+# Its temporary server answers on the socket for a while. Root's password is random if a variable asks for that.
+MYSQL = """
+set -- --datadir=/data/mysql --socket=/tmp/mysql.sock --innodb-redo-log-capacity=8m --innodb-buffer-pool-size=16m \\
+  --performance-schema=off --mysqlx=off
+if [ ! -d /data/mysql/mysql ]; then
+  [ -z "$MYSQL_ROOT_PASSWORD_FILE" ] || MYSQL_ROOT_PASSWORD=$(cat "$MYSQL_ROOT_PASSWORD_FILE")
+  [ -z "$MYSQL_RANDOM_ROOT_PASSWORD" ] || MYSQL_ROOT_PASSWORD=$(head -c 9 /dev/urandom | md5sum | cut -c1-20)
+  mysqld "$@" --initialize-insecure
+  mysqld "$@" --skip-networking &
+  until mysql -uroot -e 'select 1' 2>/dev/null; do sleep 0.2; done
+  mysql -uroot -e "create database shop; create table shop.seed (n int);
+    create user $MYSQL_USER identified by '$MYSQL_PASSWORD'; grant all on shop.* to $MYSQL_USER;
+    alter user root@localhost identified by '$MYSQL_ROOT_PASSWORD'"
+  sleep 2
+  kill $!
+  wait
+fi
+exec mysqld "$@"
+"""
+# Its temporary server runs in the background on loopback, and lets everybody in.
+MONGODB = """
+set -- mongod --dbpath /data/db --wiredTigerCacheSizeGB 0.25 --quiet
+if [ ! -e /data/db/WiredTiger ]; then
+  mkdir -p /data/db
+  "$@" --bind_ip 127.0.0.1 --fork --logpath /tmp/first.log --pidfilepath /tmp/first.pid
+  mongo admin --eval "db.getSiblingDB('shop').seed.insertOne({_id: 1}); db.createUser({roles: ['root'],
+    user: _getEnv('MONGO_INITDB_ROOT_USERNAME'), pwd: _getEnv('MONGO_INITDB_ROOT_PASSWORD')})"
+  sleep 2
+  "$@" --shutdown
+fi
+exec "$@" --auth --bind_ip_all
 """
 
 
@@ -80,16 +113,46 @@ def mariadb() -> RootFilesystem:
     return root
 
 
-def valkey() -> RootFilesystem:
-    root, folder = base_root(), fetch_program("valkey-server").parents[1]
-    for name in ("valkey-server", "valkey-cli"):
+def _add_conda(root: RootFilesystem, package: str, *programs: str) -> None:
+    folder = fetch_program(programs[0], package).parents[1]
+    for name in programs:
         debian_packages.add_program(root, folder / "bin" / name, f"usr/bin/{name}", folder)
+
+
+def mysql() -> RootFilesystem:
+    root = base_root()
+    _add_conda(root, "mysql-server=8.4", "mysqld")
+    _add_conda(root, "mysql-client=8.4", "mysql", "mysqldump")
+    root.add_text("etc/my.cnf", "[client]\nsocket=/tmp/mysql.sock\n[mysqld]\nsecure-file-priv=NULL\n")
+    root.add_text("entrypoint", MYSQL)
+    return root
+
+
+def mongodb() -> RootFilesystem:
+    """Returns the last version for which conda-forge has a shell."""
+    root = base_root()
+    _add_conda(root, "mongodb=5.0", "mongod", "mongo")
+    _add_conda(root, "mongo-tools", "mongodump", "mongorestore")
+    root.add_text("entrypoint", MONGODB)
+    return root
+
+
+def valkey() -> RootFilesystem:
+    root = base_root()
+    _add_conda(root, "valkey-server", "valkey-server", "valkey-cli")
     return root
 
 
 def sqlite() -> RootFilesystem:
     root = base_root()
     add_files(root, debian_packages.unpack_packages("sqlite", ["sqlite3"]), "usr/bin/sqlite3")
+    return root
+
+
+def embedded_sqlite() -> RootFilesystem:
+    """Returns an image whose `app` has SQLite built in, and that has no `sqlite3`."""
+    root, tree = base_root(), debian_packages.unpack_packages("sqlite", ["sqlite3"])
+    debian_packages.add_program(root, tree / "usr/bin/sqlite3", "usr/bin/app", tree)
     return root
 
 

@@ -37,6 +37,8 @@ class Database:
 PSQL = "psql -U owner -XqAt -v ON_ERROR_STOP=1"
 WAIT_POSTGRES = "until pg_isready -h 127.0.0.1; do sleep 0.2; done"
 MARIADB = "MYSQL_PWD=$MARIADB_ROOT_PASSWORD mariadb -uroot -BN"
+MYSQL = "MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql -uroot -h127.0.0.1 -BN"
+MONGO = 'mongo --quiet -u owner -p "$MONGO_INITDB_ROOT_PASSWORD" --authenticationDatabase admin shop --eval'
 VALKEY = "REDISCLI_AUTH=secret valkey-cli"
 SQLITE = "sqlite3 -cmd '.timeout 10000'"
 
@@ -91,6 +93,45 @@ DATABASES = {
         migrate=f"""{MARIADB} second -e 'create table orders (id int, foreign key (id) references users (id));
             create database third; create user later'""",
         destroy="cd /data/mysql; rm -r mysql/* shop ib_logfile0; echo broken >ibdata1",
+    ),
+    "mysql": Database(
+        recipe_images.mysql,
+        {
+            "command": ["sh", "-e", "/entrypoint"],
+            "environment": {"MYSQL_ROOT_PASSWORD": "secret", "MYSQL_USER": "web", "MYSQL_PASSWORD": "first"},
+        },
+        fill=f"""until {MYSQL} -e 'do 1' 2>/dev/null; do sleep 0.2; done
+            {MYSQL} -e "create database second; create role writer; grant all on second.* to writer;
+            create user app identified by 'x' default role writer; create table second.gone (n int);
+            grant select on second.gone to writer; drop table second.gone; drop table shop.seed;
+            create table second.users (id int primary key, data blob); insert into second.users values (1, x'00ff0a');
+            create view second.names as select id from second.users; create procedure second.p() select 1;
+            create trigger second.t before insert on second.users for each row set new.id = 2;
+            create table shop.a select 0 as n; create table shop.b select 0 as n" """,
+        write=f"{MYSQL} shop -e 'begin; update a set n = n + 1; update b set n = n + 1; commit'",
+        counters=f"{MYSQL} shop -e 'select n from a; select n from b'",
+        describe=f"""{MYSQL} second -e 'show databases; show tables; show tables in shop; select hex(data) from users;
+            select trigger_name from information_schema.triggers order by 1; select user from mysql.user order by 1'
+            MYSQL_PWD=x mysql -uapp -BN second -e 'call p(); select * from names'""",
+        migrate=f"{MYSQL} second -e 'create table orders (id int); create database third; create user later'",
+        destroy="cd /data/mysql; rm -r mysql.ibd shop; echo broken >ibdata1",
+    ),
+    "mongodb": Database(
+        recipe_images.mongodb,
+        {
+            "command": ["sh", "-e", "/entrypoint"],
+            "environment": {"MONGO_INITDB_ROOT_USERNAME": "owner", "MONGO_INITDB_ROOT_PASSWORD": "it's: #secret"},
+        },
+        fill=f"""until grep -q ' 00000000:{27017:X} ' /proc/net/tcp && {MONGO} 1; do sleep 0.2; done
+            {MONGO} "db.seed.drop(); db.counters.insertOne({{a: 0, b: 0}}); db.error.insertOne({{_id: 'x'}});
+            db.error.createIndex({{name: 1}}); db.getSiblingDB('second').users.insertOne({{_id: 1}});
+            db.createUser({{user: 'app', pwd: 'x', roles: ['read']}})" """,
+        write=f"{MONGO} 'db.counters.updateOne({{}}, {{$inc: {{a: 1, b: 1}}}})'",
+        counters=f"{MONGO} 'var row = db.counters.findOne(); print(row.a, row.b)'",
+        describe=f"""{MONGO} "print(db.getMongo().getDBNames().sort(), db.getSiblingDB('second').users.count())"
+            mongo --quiet -u app -p x shop --eval 'printjson([db.getCollectionNames(), db.error.getIndexKeys()])'""",
+        migrate=f"""{MONGO} "db.orders.insertOne({{}}); db.getSiblingDB('third').t.insertOne({{}})" """,
+        destroy="cd /data/db; rm collection-*; echo broken >WiredTiger.wt",
     ),
     "valkey": Database(
         recipe_images.valkey,
@@ -257,6 +298,63 @@ def test_mariadb_keeps_the_present_passwords_and_ignores_the_host_of_clients(clu
     said = cluster.fairway("volume", "restore", "mariadb/data", "--replace", "--timeout", "45s").stderr
     assert sql("select * from orders") == "1\n" and "at the time of the backup: by_hand." in said
     cluster.remove("mariadb")
+
+
+@pytest.mark.parametrize("name", ["mariadb", "mysql"])
+def test_with_a_random_password_for_root_the_account_of_the_app_is_enough(cluster: Cluster, name: str) -> None:
+    def sql(statement: str) -> str:
+        client = f'MYSQL_PWD=first {name} -h 127.0.0.1 -uweb -BN shop -e "$0"'
+        return run_in_task(
+            cluster, f"{name}/db", "sh", "-c", f"until {client} 2>/dev/null; do sleep 0.2; done", statement
+        )
+
+    variables = {"RANDOM_ROOT_PASSWORD": "1", "USER": "web", "PASSWORD": "first"}
+    database_images.load(cluster, f"{name}:1", DATABASES[name].image())
+    deploy(cluster, name, name, environment={f"{name.upper()}_{key}": value for key, value in variables.items()})
+    sql("create table orders select 1 as n")
+    cluster.fairway("volume", "backup", f"{name}/data")
+    sql("update orders set n = 2")
+    said = cluster.fairway("volume", "restore", f"{name}/data", "--replace").stderr
+    assert sql("select * from orders") == "1\n" and "only the databases of web came back" in said
+    run_in_task(cluster, f"{name}/db", "mkdir", "/data/mysql/unseen")
+    assert "web cannot see all databases" in cluster.refused("volume", "backup", f"{name}/data")
+    cluster.remove(name)
+
+
+def test_mongodb_keeps_the_present_password_and_names_the_other_accounts(cluster: Cluster) -> None:
+    def run(script: str) -> str:
+        return run_in_task(cluster, "mongodb/db", "sh", "-ec", script)
+
+    database_images.load(cluster, "mongodb:1", recipe_images.mongodb())
+    deploy(cluster, "mongodb", "mongodb")
+    run(DATABASES["mongodb"].fill)
+    cluster.fairway("volume", "backup", "mongodb/data")
+    changed = {"MONGO_INITDB_ROOT_USERNAME": "owner", "MONGO_INITDB_ROOT_PASSWORD": "new"}
+    deploy(cluster, "mongodb", "mongodb", environment=changed)
+    said = cluster.fairway("volume", "restore", "mongodb/data", "--replace").stderr
+    assert run(DATABASES["mongodb"].counters) == "0 0\n" and "at the time of the backup: shop.app." in said
+    cluster.remove("mongodb")
+
+
+def test_a_restore_says_that_the_passwords_in_a_file_of_valkey_are_old(cluster: Cluster) -> None:
+    def set_password(user: str, password: str) -> None:
+        script = f"valkey-cli acl setuser {user} on resetpass '>{password}'; valkey-cli -a x acl save"
+        run_in_task(cluster, "valkey/db", "sh", "-c", script)
+
+    restore = ("volume", "restore", "valkey/data", "--replace")
+    start = "touch /data/users.acl; exec valkey-server --dir /data --aclfile /data/users.acl"
+    database_images.load(cluster, "valkey:1", recipe_images.valkey())
+    deploy(cluster, "valkey", "valkey", command=["sh", "-c", start])
+    set_password("app", "first")
+    cluster.fairway("volume", "backup", "valkey/data")
+    set_password("app", "second")
+    assert "/data/users.acl has the passwords that it had at the time" in cluster.fairway(*restore).stderr
+    deploy(cluster, "valkey", "valkey", command=["sh", "-c", start], environment={"REDISCLI_AUTH": "x"})
+    set_password("default", "x")
+    cluster.fairway("volume", "backup", "valkey/data")
+    deploy(cluster, "valkey", "valkey", command=["sh", "-c", start], environment={"REDISCLI_AUTH": "y"})
+    assert "the server refuses the present password" in cluster.refused(*restore)
+    cluster.remove("valkey")
 
 
 def test_redis_restores_the_keys_of_a_module_under_its_present_password(cluster: Cluster) -> None:

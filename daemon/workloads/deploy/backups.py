@@ -20,7 +20,7 @@ from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_SAFETY_LEVEL, RECOVERY_LEVEL, SITES_LEVEL
 from raft.store import Store
 from spec.volumes.backup_policies import SEVERAL_TARGETS
-from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
+from spec.volumes.backups import DATA_SAFETY_KEYS, RECOVERY_KEYS, needs_data_safety_level, needs_recovery_level
 from spec.volumes.storage import volume_and_slots
 from spec.volumes.users import DUMP_OF_JOB, backup_problems
 
@@ -57,6 +57,8 @@ def check_hooks(store: Store, app: control.AppSpec) -> None:
             require_level(store, SITES_LEVEL, "backups of volumes")
             if needs_recovery_level(spec.backup):
                 require_level(store, RECOVERY_LEVEL, RECOVERY_KEYS)
+            if needs_data_safety_level(spec.backup):
+                require_level(store, DATA_SAFETY_LEVEL, DATA_SAFETY_KEYS)
     for name, problem in backup_problems(app, is_shipped=True):
         with refusals_at(("services", name, "x-fairway", "backup")):
             raise Refused(f"service {name} {problem}")
