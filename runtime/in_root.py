@@ -33,3 +33,12 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
         if error_number not in (errno.EINTR, errno.EAGAIN) or tries_left == 0:
             raise OSError(error_number, os.strerror(error_number), path)
     raise AssertionError("the last try returns or raises")
+
+
+def open_folder_of_process(process_id: int, path: str) -> int:
+    """Opens a folder as a container's process sees it. Raises OSError."""
+    root = os.open(f"/proc/{process_id}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        return open_in_root(root, path, os.O_RDONLY | os.O_DIRECTORY)
+    finally:
+        os.close(root)

@@ -21,7 +21,7 @@ from proto.process import durable
 from storage.mounting import run
 
 REMOVING = ".removing-"
-_SCRATCH = (REMOVING, ".data.importing", ".data.fill", ".incoming", ".received", ".convert", "incoming")
+_SCRATCH = (REMOVING, ".data.importing", ".data.fill", ".incoming", ".received", ".convert", "incoming", ".sqlite-")
 # <linux/fs.h>
 _GET_FLAGS = 0x80086601
 _SET_FLAGS = 0x40086602
@@ -74,6 +74,11 @@ def unwritten(folder: Path) -> None:
 
 def unwritten_file(folder: int, name: bytes) -> None:
     """Removes a file that came from a Compose project and that no task has changed."""
+    os.unlink(name, dir_fd=folder)
+
+
+def moved_file(folder: int, name: str) -> None:
+    """Removes a file of which a durable copy has been made."""
     os.unlink(name, dir_fd=folder)
 
 

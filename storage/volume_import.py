@@ -22,6 +22,7 @@ from storage import erase, initial_files, population, project_sync, trash
 from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, opened_folder, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
+from storage.sqlite import pairing
 from storage.trees import has_files, is_empty, unpack_folder
 
 STAGING_NAME = ".data.importing"
@@ -134,6 +135,7 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
         if replace and _exists(old, name):
             if not rename_with(RENAME_EXCHANGE, new, name, old, name):
                 _exchange_in_steps(new, old, name)
+            pairing.exchange_sidecars(new, old, name)
             os.fsync(old)
             return 0
         added_count, existing_count = _add_missing(new, old, name)
@@ -153,14 +155,16 @@ def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
     """Moves the entries at or below `name` that `old` lacks. Returns how many were added and how many existed."""
     with suppress(FileExistsError):
         if not _exists(old, name):
+            pairing.bring_sidecars(new, old, name)
             if not rename_with(RENAME_NOREPLACE, new, name, old, name):
                 os.rename(name, name, src_dir_fd=new, dst_dir_fd=old)
             os.fsync(old)
             return 1, 0
     try:
         with opened_folder(new, [name]) as source, opened_folder(old, [name]) as target:
-            names = os.listdir(source)  # noqa: PTH208 a descriptor
-            counts = [_add_missing(source, target, os.fsencode(child)) for child in names]
+            names = map(os.fsencode, os.listdir(source))  # noqa: PTH208 a descriptor
+            children = [child for child in names if not pairing.is_sidecar(source, child)]
+            counts = [_add_missing(source, target, child) for child in children]
     except NotADirectoryError:
         return 0, 1
     return sum(added for added, _ in counts), sum(existing for _, existing in counts)

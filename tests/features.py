@@ -27,7 +27,7 @@ FEATURES = {
     ),
     "backups": Feature(
         "backups of data and of the cluster, and restores",
-        "backup disaster restic recipe postgres_archive raft/recovery smoke",
+        "backup disaster restic recipe sqlite postgres_archive raft/recovery smoke",
     ),
     "cli": Feature(
         "the command line and the API",

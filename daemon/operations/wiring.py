@@ -18,6 +18,7 @@ from daemon.node.known_peers import has_voter_role, sync_raft_peers
 from daemon.operations.backup.data.agent import BackupAgent
 from daemon.operations.backup.data.controller import BackupController
 from daemon.operations.backup.data.create import BackupMaker
+from daemon.operations.backup.data.databases import Databases
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
 from daemon.operations.backup.data.room import RoomMaker
@@ -52,6 +53,7 @@ from net.addresses import tunnel_mac
 from proto import objects_pb2 as objects
 from proto.rules.levels import ACCESS_LEVEL
 from raft.cluster_level import feature_level_of
+from storage.sqlite.copies import SqliteCopier
 
 
 def membership(parts: Parts) -> Iterator[Feature]:
@@ -223,14 +225,22 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     agent = parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
     meter = parts.machine.disk_meter(parts.runtime.cgroups)
-    maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)
+    copier = SqliteCopier([parts.config.host.state_folder, parts.config.storage.volumes_folder])
+    maker = BackupMaker(
+        parts.host_volumes.host, parts.serving, hooks, meter, parts.network, Databases(parts.view, copier)
+    )
     room = RoomMaker(parts.host_volumes.host, parts.serving, meter)  # frees disk space for a restore
-    restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have, room)
+    restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have, room, parts.network)
     backup_agent = BackupAgent(
         parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository
     )
+
+    async def run_backups() -> None:
+        await copier.clear()
+        await backup_agent.run()
+
     yield Feature(
-        background_loops={"backups of volumes": backup_agent.run},
+        background_loops={"backups of volumes": run_backups},
         view_listeners=[backup_agent.changed],
         host_handlers=[backup_agent],
     )

@@ -14,12 +14,12 @@ SQLITE_COMPANIONS = (b"-wal", b"-shm", b"-journal")  # SQLite appends these to t
 
 # The files beside a single-file database: SQLite's, DuckDB's log and LMDB's lock.
 _COMPANIONS = (*SQLITE_COMPANIONS, b".wal", b"-lock")
+_SQLITE_LOG = rb"\x37\x7f\x06[\x82\x83]|\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"  # write-ahead log, and rollback journal
 _FILE_SIGNATURES = re.compile(
     b"|".join(
         (
             re.escape(SQLITE_HEADER),
-            rb"\x37\x7f\x06[\x82\x83]",  # SQLite's write-ahead log
-            rb"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7",  # SQLite's rollback journal
+            _SQLITE_LOG,
             rb".{8}DUCK",  # DuckDB
             rb"(?:REDIS|VALKEY)[0-9]{3}",  # a dump of Redis or Valkey, or an append-only file that begins with one
             rb"\*2\r\n\$6\r\nSELECT\r\n",  # their append-only file
@@ -44,6 +44,11 @@ _FOLDER_MARKERS = {
 def is_sqlite(head: bytes) -> bool:
     """Returns whether a file that begins with these bytes is a SQLite database."""
     return head.startswith(SQLITE_HEADER)
+
+
+def is_sqlite_log(head: bytes) -> bool:
+    """Returns whether such a file is a write-ahead log of SQLite, or a journal that it would roll back."""
+    return re.match(_SQLITE_LOG, head) is not None
 
 
 class Databases:

@@ -72,6 +72,11 @@ class Packing:
         next(generator)  # closing a generator that has not started runs none of its code
         return generator
 
+    def single(self, descriptor: int, name: str) -> Iterator[bytes]:
+        """Yields one entry for `in_chunks`, without a folder's content. The O_PATH descriptor stays open."""
+        if (header := self._header(descriptor, os.fstat(descriptor), name)) is not None:
+            yield from self._file(descriptor, header) if header.type == tarfile.REGTYPE else [packed_header(header)]
+
     def _entry(self, descriptor: int, name: str, depth: int, parent_device: int = 0) -> Iterator[bytes]:
         try:
             info = os.fstat(descriptor)

@@ -1,4 +1,4 @@
-"""Supervises restic, using only the standard library: `python guard.py LIFELINE INPUT FOLDER PROGRAM...`.
+"""Supervises restic, using only the standard library: `python guard.py LIFELINE INPUT FOLDER MOUNTS PROGRAM...`.
 
 LIFELINE is a pipe from the daemon. When it closes, restic is interrupted, so that it removes its lock and never
 outlives the daemon.
@@ -8,9 +8,12 @@ treats the end of its input as success, so it must not see one if the daemon die
 
 FOLDER, unless empty, is mounted read-only for restic, with symlinks disabled. Otherwise a task could replace a folder
 with a symlink during restic's walk, and get the host's files into its backup.
+
+MOUNTS, unless empty, is a file with pairs of NUL-terminated paths: a file, and the path in FOLDER where restic sees it.
 """
 
 import ctypes
+import errno
 import os
 import select
 import signal
@@ -31,24 +34,32 @@ _SLAVE = 0x80000
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def _confine(folder: bytes) -> None:
+def _confine(folder: bytes, mounts: list[bytes]) -> None:
     steps = ((None, b"/", _REC | _SLAVE), (folder, folder, _BIND))
     if _libc.unshare(_CLONE_NEWNS) or any(
         _libc.mount(source, target, None, ctypes.c_ulong(flags), None)
         for source, target, flags in (*steps, (None, folder, _BIND | _REMOUNT | _RDONLY | _NOSYMFOLLOW))
     ):
         raise OSError(ctypes.get_errno(), f"cannot mount the volume read-only: {os.strerror(ctypes.get_errno())}")
+    for source, path in zip(mounts[::2], mounts[1::2], strict=True):
+        has_failed = _libc.mount(source, folder + b"/" + path, None, ctypes.c_ulong(_BIND), None)
+        # A task may have removed the path since.
+        if has_failed and (code := ctypes.get_errno()) not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise OSError(code, f"cannot mount the copy of a database: {os.strerror(code)}")
     os.chdir(os.getcwd())  # noqa: PTH109 pathlib is slow to import
 
 
-def _start(folder: str, command: list[str]) -> int:
+def _start(folder: str, mounts_file: str, command: list[str]) -> int:
     if child := os.fork():
         return child
     try:
         _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-        if folder and not os.geteuid():
-            _confine(os.fsencode(folder))
+        if mounts_file:
+            with open(mounts_file, "rb") as mounts:  # noqa: PTH123
+                _confine(os.fsencode(folder), mounts.read().split(b"\0")[:-1])
+        elif folder and not os.geteuid():
+            _confine(os.fsencode(folder), [])
         os.execv(command[0], command)  # noqa: S606
     except OSError as error:
         os.write(2, f"{error}\n".encode())
@@ -60,7 +71,7 @@ def main() -> int:
     input_write_end = int(sys.argv[2])
     for descriptor in {lifeline, input_write_end} - {-1}:
         os.set_inheritable(descriptor, False)
-    child = _start(sys.argv[3], sys.argv[4:])
+    child = _start(sys.argv[3], sys.argv[4], sys.argv[5:])
     os.close(0)  # so that the daemon's writes fail when restic has ended
     child_pidfd = os.pidfd_open(child)
     while child_pidfd not in select.select([lifeline, child_pidfd], [], [])[0]:

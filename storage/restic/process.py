@@ -142,12 +142,12 @@ def by_lines(on_line: Write) -> Write:
 
 
 @contextlib.contextmanager
-def memory_file(content: str) -> Iterator[str]:
-    """Yields the path of an in-memory file with this content, readable by root."""
+def memory_file(content: str | bytes) -> Iterator[str]:
+    """Yields the path of an in-memory file with this content, readable by root. Text becomes whole lines."""
     descriptor = os.memfd_create("restic")
     try:
         os.fchmod(descriptor, 0o600)
-        os.write(descriptor, f"{content.strip()}\n".encode())
+        os.write(descriptor, content if isinstance(content, bytes) else f"{content.strip()}\n".encode())
         yield f"/proc/{os.getpid()}/fd/{descriptor}"
     finally:
         os.close(descriptor)
@@ -199,14 +199,15 @@ async def run(
     *,
     feed: Feed | None = None,
     folder: Path | None = None,
+    mounts: bytes = b"",
     variables: Mapping[str, str] | None = None,
     outcome: Outcome | None = None,
 ) -> Outcome:
     """Runs restic and returns its outcome.
 
     `work` is a folder for its cache. `feed` writes its input, which counts as complete only if `feed` returns. `folder`
-    is the folder to back up; restic runs in its parent. `outcome` is filled during the run, for callers that may
-    cancel.
+    is the folder to back up; restic runs in its parent. `mounts` replaces files in it (guard.py). `outcome` is filled
+    during the run, for callers that may cancel.
 
     Raises ResticFailure, OSError, and whatever `feed` or `output` raise.
     """
@@ -225,10 +226,11 @@ async def run(
         input_fds = [write_end] if feed is not None else []
         guard = [sys.executable, "-ISs", str(_GUARD), str(lifeline.fileno()), str(write_end if input_fds else -1)]
         try:
+            mounts_file = stack.enter_context(memory_file(mounts)) if mounts else ""
             with contextlib.suppress(OSError):
                 fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
             process = await trio.lowlevel.open_process(
-                [*guard, str(folder or ""), program, *options, *arguments],
+                [*guard, str(folder or ""), mounts_file, program, *options, *arguments],
                 stdin=read_end if input_fds else subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,

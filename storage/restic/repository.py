@@ -23,6 +23,7 @@ from storage.birth_time import birth_time_ns
 from storage.errors import NoSpace
 from storage.restic import process, tags
 from storage.restic.holes import dig_holes
+from storage.restic.overlay import NO_OVERLAY, Overlay
 from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines, ignore, parse_json_line
 
 T = TypeVar("T")
@@ -136,16 +137,20 @@ class Repository:
         on_progress: Progress,
         exclude: Sequence[str] = (),
         reread: bool = False,
+        overlay: Overlay = NO_OVERLAY,
     ) -> BackupResult:
         """Backs up a folder under its own name. If files are missing from the snapshot, the result has an error.
 
         `labels` supplies the snapshot's tags, and `zone` is its time zone. `exclude` has patterns of paths in the
         folder. `reread` also reads the files that seem unchanged.
         """
-        folder_pattern = literal_pattern(str(await trio.Path(folder).resolve()))
+        real_folder = Path(await trio.Path(folder).resolve())
+        folder_pattern = literal_pattern(str(real_folder))
         options = [*(f"--exclude={folder_pattern}/{pattern}" for pattern in exclude), *["--force"] * reread]
         stall = trio.move_on_after(STALL_S_MAX)
-        return await self._back_up([*options, folder.name], labels, zone, on_progress, stall, folder=folder)
+        with process.memory_file(overlay.exclude_file(real_folder)) as exclude_file:
+            source = [*options, f"--exclude-file={exclude_file}", folder.name]
+            return await self._back_up(source, labels, zone, on_progress, stall, folder=folder, mounts=overlay.mounts())
 
     async def back_up_stream(
         self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, on_progress: Progress

@@ -20,6 +20,7 @@ MANUAL = "manual"
 BEHIND = "behind"  # the volume had reverted to older data, so a restore uses this snapshot only on request
 _NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
 _DIGITS_MAX = 18  # decimal digits that always fit into 64 bits
+_PORT_DIGITS_MAX = 5
 _FIELDS = {"cluster": "cluster_id"} | {name: name for name in ("kind", "tenant", "volume", "series", "history", "link")}
 
 
@@ -33,7 +34,8 @@ def tags_of(snapshot: BackupSnapshot) -> list[str]:
         values["files-of"] = values.pop("volume", "")
     pairs = (f"{key}={value}" for key, value in values.items())
     flags = [MANUAL] * snapshot.manual + [BEHIND] * snapshot.behind
-    return [OURS, *pairs, *flags, *(f"image={digest}" for digest in snapshot.images)]
+    images = (f"image={digest}" for digest in snapshot.images)
+    return [OURS, *pairs, *flags, *images, *(f"port={port}" for port in snapshot.ports)]
 
 
 def snapshot_of(entry: Mapping[str, Any]) -> BackupSnapshot:
@@ -50,6 +52,8 @@ def snapshot_of(entry: Mapping[str, Any]) -> BackupSnapshot:
     for key, _, value in (tag.partition("=") for tag in tags):
         if key == "image":
             snapshot.images.append(value)
+        elif key == "port" and value.isdecimal() and len(value) <= _PORT_DIGITS_MAX:
+            snapshot.ports.append(int(value))
         elif key in _FIELDS:
             setattr(snapshot, _FIELDS[key], value)
         elif key in _NUMBERS and value.isdecimal() and len(value) <= _DIGITS_MAX:

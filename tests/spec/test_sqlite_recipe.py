@@ -13,7 +13,7 @@ from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec, Mount
 from spec.volumes.backup_recipes import RECIPES, with_commands
 from storage.errors import StorageFailure
-from storage.file_dumps import put_files
+from storage.file_dumps import pack_files, put_files
 from storage.volume_import import STAGING_NAME
 
 pytestmark = pytest.mark.root
@@ -46,6 +46,18 @@ def test_it_brings_back_all_that_it_excludes_and_leaves_other_mounts_alone(tmp_p
     run(shell, hooks(new, "b").load, dump)
     assert [sql(new / name, "select * from t") for name in names] == ["old", "old", "new", "new"]
     assert (new / "index.db/segment").read_text() == "kept" and (new / "current.db").readlink() == Path("app.db")
+
+
+def test_an_older_host_loads_the_dump_that_a_host_has_packed(tmp_path: Path) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    sql(old / "mounted/a/b/app.db", "create table t as select 'live'")
+    sql(old / "elsewhere.db", "create table t (n)")
+    sql(copy := tmp_path / "copy", "create table t as select 'copy'")
+    (old / "mounted/current.db").symlink_to("a/b/app.db")
+    new.mkdir()
+    dump = b"".join(pack_files(old, "mounted", RECIPES["sqlite"].file_names, {"mounted/a/b/app.db": copy}, ()))
+    run([], with_commands(BackupHooks(recipe="sqlite"), ContainerSpec(), str(new)).load, dump)
+    assert sql(new / "current.db", "select * from t") == "copy" and not (new / "elsewhere.db").exists()
 
 
 @pytest.mark.parametrize("shell", [[], ["busybox"]], ids=["debian", "busybox"])

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, ParamSpec
+from typing import Any
 
 import grpc
 import pytest
@@ -20,20 +19,10 @@ from daemon.node.host.view import HostView
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState, ReadTaskFilesReply
 from storage.memory_files import MemoryFiles
+from tests.in_trio import in_trio
 from tests.storage.mounts import unmount
 
-P = ParamSpec("P")
 VOTERS = [Leader("one", "192.0.2.1", 1), Leader("two", "192.0.2.2", 2)]
-
-
-def in_trio(test: Callable[P, Awaitable[None]]) -> Callable[P, None]:
-    """A test that is a trio function."""
-
-    @functools.wraps(test)
-    def run(*arguments: P.args, **named: P.kwargs) -> None:
-        trio.run(functools.partial(test, *arguments, **named))
-
-    return run
 
 
 @pytest.fixture

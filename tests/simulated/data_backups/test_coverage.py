@@ -12,7 +12,7 @@ import pytest
 from spec.volumes.backup_recipes import recipe_for
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.backups import add_target
-from tests.simulated.data_backups.app import EACH_MINUTE, deployed, refused
+from tests.simulated.data_backups.app import EACH_MINUTE, deployed, refused, write
 from tests.simulated.volumes import compose, image, stored_volumes
 from tests.simulated.world.cluster import Cluster
 
@@ -145,6 +145,8 @@ def test_doctor_names_data_outside_named_volumes(one: Cluster) -> None:
     ("name", "volume", "hooks", "recipe"),
     [
         ("postgres:17", NIGHTLY, {}, "postgres"),
+        ("mysql:8.0", NIGHTLY, {}, "mysql"),
+        ("mongo:8", NIGHTLY, {}, "mongodb"),
         ("postgres:17", NIGHTLY, {"backup": {"dump": "echo a", "load": "true"}}, ""),
         ("mariadb:10", {"driver": "image", "x-fairway": image("btrfs")["x-fairway"] | NIGHTLY["x-fairway"]}, {}, ""),
     ],
@@ -155,6 +157,15 @@ def test_doctor_suggests_a_recipe_for_a_live_copy(
     add_target(one), one.load_image(name)
     one.deploy(compose("db", {"data": volume}, image=name, **{"x-fairway": hooks}), "--settle", "0s")
     assert re.findall(r"x-fairway: \{backup: (\w+)\}", notes(one)) == ([recipe] if recipe else [])
+
+
+def test_doctor_knows_a_database_by_its_files_whatever_its_image_is_called(one: Cluster) -> None:
+    add_target(one)
+    deployed(one, NIGHTLY["x-fairway"]["backup"])
+    write(one, db__WiredTiger="WiredTiger\n")
+    assert "live copy" not in notes(one)
+    one.fairway("volume", "backup", "db/data")
+    assert "db/data has the files of a database server" in notes(one) and "{backup: mongodb}" in notes(one)
 
 
 def test_a_recipe_is_advised_only_for_the_layouts_that_tests_restore() -> None:
@@ -168,7 +179,8 @@ def test_a_recipe_is_advised_only_for_the_layouts_that_tests_restore() -> None:
         "supabase/postgres": "",
         "bitnami/redis": "",
         "lscr.io/linuxserver/mariadb": "",
-        "mysql:8": "",
+        "mysql:8": "mysql",
+        "mongo:8": "mongodb",
         "docker.io/library/redis": "valkey",
         "prometheuscommunity/postgres-exporter": "",
         "redis/redisinsight": "",

@@ -14,6 +14,7 @@ import trio
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
 from spec.volumes.backups import FILES
 from storage.restic import tags
+from storage.restic.overlay import NO_OVERLAY, Overlay
 from storage.restic.process import Feed, ResticFailure, Write
 from storage.restic.repository import Progress
 
@@ -109,11 +110,13 @@ class FakeRepository:
         on_progress: Progress,
         exclude: Sequence[str] = (),
         reread: bool = False,
+        overlay: Overlay = NO_OVERLAY,
     ) -> BackupResult:
         await self._open(locks=True)
         files = (each for each in sorted(folder.rglob("*")) if each.is_file())
         kept = (each for each in files if not _matches(str(each.relative_to(folder)), exclude))
-        contents = {f"/{each.relative_to(folder.parent)}": each.read_bytes() for each in kept}
+        paths = (path for each in kept if (path := str(each.relative_to(folder))) not in overlay.hidden)
+        contents = {f"/{folder.name}/{path}": overlay.replaced.get(path, folder / path).read_bytes() for path in paths}
         on_progress(0, sum(map(len, contents.values())))
         return await self._store(labels, contents)
 

@@ -28,6 +28,7 @@ from lab.debian_packages import library_folders, unpack_packages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
 from storage.errors import NoSpace
+from storage.restic.overlay import Overlay
 from storage.restic.process import ERRORS_MAX, INCOMPLETE, Outcome, ResticFailure, Write
 from storage.restic.repository import Repository, _judge_errors
 from tests.simulated.contracts.signatures import assert_same_signatures
@@ -108,6 +109,18 @@ def described(top: Path) -> dict[str, object]:
 
 def test_the_fake_has_every_method() -> None:
     assert_same_signatures(FakeRepository, Repository)
+
+
+def test_an_overlay_replaces_and_hides_exactly_its_paths(repository: Repository, data: Path, tmp_path: Path) -> None:
+    odd = os.fsdecode(b"$HOME [a]*\\\n\xe4")
+    for name in (odd, f"{odd}-wal", "file-wal"):
+        (data / name).write_text("live")
+    (copy := tmp_path / "copy").write_text("copy")
+    overlay = Overlay({odd: copy, "removed": copy}, [f"{odd}-wal"])
+    made = trio.run(repository.back_up_folder, data, LABELS, "", quiet, (), False, overlay)
+    trio.run(repository.restore, made.snapshot.id, tmp_path / "restored", quiet)
+    restored = {path.name: path.read_text() for path in (tmp_path / "restored/data").iterdir()}
+    assert restored == {odd: "copy", "file": "content", "file-wal": "live"} and (data / odd).read_text() == "live"
 
 
 def test_everything_about_files_is_kept(real: Repository, data: Path, tmp_path: Path) -> None:

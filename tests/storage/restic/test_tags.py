@@ -10,6 +10,7 @@ def listed(*tags: str) -> BackupSnapshot:
 
 def test_age_and_size_come_back() -> None:
     labels = BackupSnapshot(volume="shop/data", stamp_unix_ms=1_800_000_000_000, behind=True, disk_bytes=1 << 40)
+    labels.ports.extend([3306, 33060])
     assert listed(*tags_of(labels)) == labels
 
 

@@ -42,6 +42,7 @@ def coverage_findings(
     long_running = [service for service in present if not is_job(service.spec)]
     findings = [
         *_inconsistent_backups(data_volumes, long_running, by_app),
+        *_live_sqlite_copies(data_volumes),
         *_without_schedule([*filter(is_named, data_volumes)], by_app, targets),
         *_anonymous(data_volumes),
         *(finding for service in present for finding in _external_mounts(service)),
@@ -121,7 +122,11 @@ def _external_mounts(service: Service) -> Iterator[Finding]:
 def _inconsistent_backups(
     volumes: Sequence[Volume], services: Sequence[Service], by_app: dict[App, list[Service]]
 ) -> Iterator[Finding]:
-    """Yields notes on databases whose files are backed up while they change, without a snapshot or a dump."""
+    """Yields notes on database servers whose files are backed up while they change, without a snapshot or a dump.
+
+    A server is known by its image, or by the folder that the host found during the last backup.
+    """
+    unnamed = {volume.meta.id: volume for volume in filter(_is_backed_up_without_snapshot, volumes)}
     # Each volume is entered twice: by id, and by tenant, app and key in the Compose file.
     without_snapshot: dict[str | tuple[str, str, str], Volume] = {}
     for volume in filter(_is_backed_up_without_snapshot, volumes):
@@ -130,7 +135,7 @@ def _inconsistent_backups(
     if without_snapshot:
         for service in services:
             spec = service.spec
-            if has_dump(spec.backup) or not is_database(spec.container.image):
+            if not (has_dump(spec.backup) or is_database(spec.container.image)):
                 continue
             writable_mounts = (
                 mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only
@@ -139,15 +144,31 @@ def _inconsistent_backups(
                 spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
                 for mount in writable_mounts
             )
-            if names := sorted(
-                {full_name(without_snapshot[key]) for key in keys if key in without_snapshot and key[-1]}
-            ):
+            mounted = [without_snapshot[key] for key in keys if key in without_snapshot and key[-1]]
+            for volume in mounted:
+                unnamed.pop(volume.meta.id, None)
+            if not has_dump(spec.backup) and (names := sorted({*map(full_name, mounted)})):
                 message = (
                     f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
                     "whose files may not fit together"
                 )
                 backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
                 yield shown_note(BACKUPS, message, f"give the service `x-fairway: {{backup: {backup}}}`")
+    for volume in unnamed.values():
+        if recipes := volume.backup_status.good.live_servers:
+            message = (
+                f"volume {name_in_cluster(volume)} has the files of a database server, and is backed up as a live copy"
+            )
+            advice = f"give its service `x-fairway: {{backup: {' or '.join(recipes)}}}`, or your own dump and load"
+            yield shown_note(BACKUPS, message, advice)
+
+
+def _live_sqlite_copies(volumes: Sequence[Volume]) -> Iterator[Finding]:
+    for volume in volumes:
+        if databases := volume.backup_status.good.live_databases:
+            message = f"the last backup of volume {name_in_cluster(volume)} may have inconsistent SQLite databases"
+            advice = "remove the cause, or give the service its own `dump` and `load` in x-fairway.backup"
+            yield shown_note(BACKUPS, f"{message}: {'; '.join(databases)}", advice)
 
 
 def _is_backed_up_without_snapshot(volume: Volume) -> bool:

@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -18,24 +19,31 @@ import trio
 from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VIEW_LAG_S_MAX, VolumeServing
+from daemon.operations.backup.data import databases
+from daemon.operations.backup.data.databases import Databases
 from daemon.operations.backup.data.hooks import Hooks
+from daemon.operations.backup.data.ports import answering_ports
 from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.room import used_bytes
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
-from proto.data_backups_pb2 import BackupResult, BackupSnapshot
+from net.network import Network
+from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupSnapshot
 from proto.health_pb2 import HEALTH_UNHEALTHY
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeSnapshot
 from spec.formatting import bytes_text
-from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED
+from spec.volumes.backup_recipes import SUBPATH, dumped_names
+from spec.volumes.backups import DUMP, FILES, LIVE, SNAPSHOT, STOPPED, is_excluded
 from spec.volumes.storage import IMAGE, DriverCapability, capabilities, full_name
-from storage import population
+from storage import file_dumps, population
 from storage.errors import StorageFailure
 from storage.mount_sources import checked_folder
 from storage.replica import COPY_PREFIX
 from storage.restic import tags
-from storage.restic.process import ResticFailure, Write, ignore
-from storage.server_folders import server_patterns
+from storage.restic.overlay import Overlay
+from storage.restic.process import Feed, ResticFailure, Write, ignore
+from storage.server_folders import fitting_recipes, server_patterns
+from storage.sqlite.copies import Copies
 from storage.trees import is_empty
 
 POLL_S = 0.5
@@ -49,6 +57,8 @@ class BackupMaker:
     serving: VolumeServing
     hooks: Hooks
     meter: DiskMeter
+    network: Network
+    databases: Databases
 
     async def back_up(self, context: BackupContext) -> BackupResult:
         problems: list[str] = []
@@ -86,7 +96,7 @@ class BackupMaker:
                 await write(data)
                 report_progress(count_bytes, 0)
 
-            await self.hooks.dump(*dump_hook, write_counted)
+            await produce(write_counted)
             if not count_bytes:
                 raise StorageFailure("the dump command printed nothing")
 
@@ -95,13 +105,47 @@ class BackupMaker:
             job.labels.kind = DUMP
             job.labels.disk_bytes = disk_bytes
         async with self.hooks.around(task_hooks, problems):
-            report_progress = enter_phase(context.progress, "dumping")
-            result = await context.repository.back_up_stream(
-                DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None
-            )
+            async with self._dump_source(context, *dump_hook) as (produce, copies):
+                report_progress = enter_phase(context.progress, "dumping")
+                result = await context.repository.back_up_stream(
+                    DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None
+                )
+                if copies is not None:
+                    await databases.report(copies, result)
             if job.labels.link:
                 await self._add_files(context, result, dump_hook[1].recipe)
+        if copies is not None and not (result.sqlite_count or result.live_databases or result.error):
+            result.warnings.append(f"volume {full_name(context.volume)} has no SQLite database; is it kept elsewhere?")
         return result
+
+    @contextlib.asynccontextmanager
+    async def _dump_source(
+        self, context: BackupContext, task_id: str, hooks: BackupHooks
+    ) -> AsyncIterator[tuple[Feed, Copies | None]]:
+        """Yields what writes the dump: the task's command, or else the host, with the copies that it packs."""
+        names = dumped_names(hooks)
+        if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where the files are
+            for user in context.users():
+                if user.task.meta.id == task_id:
+                    context.job.labels.ports[:] = await answering_ports(self.network, user.status.pid)
+            yield partial(self.hooks.dump, task_id, hooks), None
+            return
+        subpath = hooks.load.environment[SUBPATH]
+        is_dumped = partial(file_dumps.is_dumped, subpath=subpath, names=names)
+        async with (
+            self._files(context.volume) as path,
+            self.databases.copies(context, path, None, is_dumped, lambda folder: True) as copies,
+        ):
+            if copies.problems:
+                raise StorageFailure(f"a SQLite database has no sound copy: {databases.describe(copies.problems)[0]}")
+
+            async def produce(write: Write) -> None:
+                chunks = file_dumps.pack_files(path, subpath, names, copies.made, copies.sidecars())
+                with contextlib.closing(chunks):
+                    while chunk := await trio.to_thread.run_sync(next, chunks, b""):
+                        await write(chunk)
+
+            yield produce, copies
 
     async def _wait_for_start(self, context: BackupContext) -> None:
         """Waits until a task with a dump hook has started, as after a reboot.
@@ -124,13 +168,18 @@ class BackupMaker:
     async def _add_files(self, context: BackupContext, result: BackupResult, recipe: str) -> None:
         labels = deepcopy(context.job.labels)
         labels.kind = FILES
+        labels.ClearField("ports")
         async with self._files(context.volume) as path, contextlib.AsyncExitStack() as stack:
+            frozen = None
             if _has_snapshots(context.volume):
-                path = await stack.enter_async_context(self._snapshot(context.volume))
-            dumped_patterns = await trio.to_thread.run_sync(server_patterns, path, recipe)
-            files_result = await _store(context, path, labels, dumped_patterns, result.bytes)
+                frozen = await stack.enter_async_context(self._snapshot(context.volume))
+            dumped_patterns = await trio.to_thread.run_sync(server_patterns, frozen or path, recipe)
+            files_result = await self._store(context, path, frozen, labels, dumped_patterns, result.bytes)
         tags.join(result.snapshot, files_result.snapshot)
-        result.error = files_result.error
+        result.error = result.error or files_result.error
+        result.warnings.extend(files_result.warnings)
+        result.live_databases.extend(files_result.live_databases)
+        result.sqlite_count += files_result.sqlite_count
         result.added_bytes += files_result.added_bytes
         result.files = result.snapshot.files
         result.bytes = result.snapshot.bytes
@@ -145,14 +194,47 @@ class BackupMaker:
                 advice = f"restore it, or confirm that with `fairway volume backup {full_name(volume)} --accept-size`"
                 raise StorageFailure(f"the volume is empty, and was not at its last backup; {advice}")
             hooks_context = self.hooks.around(context.task_hooks(), problems)
+            frozen = None
             if _has_snapshots(volume):
                 async with hooks_context:
-                    path = await stack.enter_async_context(self._snapshot(volume))
+                    frozen = await stack.enter_async_context(self._snapshot(volume))
                     job.labels.kind = SNAPSHOT
             else:
                 job.labels.kind = LIVE if context.users() else STOPPED
                 await stack.enter_async_context(hooks_context)
-            return await _store(context, path, job.labels, [])
+            result = await self._store(context, path, frozen, job.labels, [])
+            if job.labels.kind == LIVE:
+                result.live_servers.extend(await trio.to_thread.run_sync(fitting_recipes, path))
+            return result
+
+    async def _store(
+        self,
+        context: BackupContext,
+        live: Path,
+        frozen: Path | None,
+        labels: BackupSnapshot,
+        dumped_patterns: list[str],
+        dump_bytes: int = 0,
+    ) -> BackupResult:
+        """Backs up the volume's folder `live`, or its snapshot `frozen`, without the files that a dump replaces."""
+        job = context.job
+        exclude = [*context.excluded(), *dumped_patterns]
+
+        def is_kept(path: str) -> bool:
+            return not is_excluded(path, exclude)
+
+        def report_progress(done_bytes: int, total_bytes: int) -> None:
+            show_progress(done_bytes, total_bytes)
+            _check_size(context, dump_bytes + max(done_bytes, total_bytes))
+
+        async with self.databases.copies(context, live, frozen, is_kept, is_kept) as copies:
+            show_progress = enter_phase(context.progress, "copying")
+            overlay = Overlay(copies.made, copies.sidecars())
+            result = await context.repository.back_up_folder(
+                frozen or live, labels, job.time_zone, report_progress, exclude, job.reread, overlay
+            )
+            await databases.report(copies, result)
+        return result
 
     @contextlib.asynccontextmanager
     async def _files(self, volume: Volume) -> AsyncIterator[Path]:
@@ -184,21 +266,6 @@ class BackupMaker:
 
 def _has_snapshots(volume: Volume) -> bool:
     return volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
-
-
-async def _store(
-    context: BackupContext, path: Path, labels: BackupSnapshot, dumped_patterns: list[str], dump_bytes: int = 0
-) -> BackupResult:
-    """Backs up the folder, except for `dumped_patterns`: the patterns of the files that a dump replaces."""
-    job = context.job
-    show_progress = enter_phase(context.progress, "copying")
-
-    def report_progress(done_bytes: int, total_bytes: int) -> None:
-        show_progress(done_bytes, total_bytes)
-        _check_size(context, dump_bytes + max(done_bytes, total_bytes))
-
-    exclude = [*context.excluded(), *dumped_patterns]
-    return await context.repository.back_up_folder(path, labels, job.time_zone, report_progress, exclude, job.reread)
 
 
 def _check_size(context: BackupContext, size_bytes: int) -> None:

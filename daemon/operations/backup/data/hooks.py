@@ -21,6 +21,7 @@ from runtime.errors import RuntimeFailure
 from runtime.logs.choice import LogChoice
 from runtime.runtime import Runtime
 from spec.formatting import duration_text
+from spec.volumes.backup_recipes import dumped_names
 from storage.errors import StorageFailure
 from storage.restic.process import Feed, Write
 
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 BEFORE_S_MAX = 3600.0
 AFTER_S_MAX = 600.0
 CHECK_S_MAX = 600.0
+READY_PAUSE_S = 1.0
 DUMP_SILENCE_S_MAX = 1800.0
 _TIMEOUT_HINT = "; `timeout` in x-fairway.backup allows more"
 POLL_INTERVAL_S = 0.25
@@ -122,12 +124,28 @@ class Hooks:
 
     async def check(self, task_id: str, hooks: BackupHooks, drill: bool) -> None:
         """Runs `ready`, and in a drill (a test restore) also `check`, in a task that has started on restored data."""
-        if hooks.HasField("ready"):
+        await self.wait_ready(task_id, hooks)
+        if hooks.recipe and hooks.HasField("ready") and not dumped_names(hooks):
             await self._run_with_timeout(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
         if drill and hooks.HasField("check"):
             await self._run_with_timeout(
                 hooks.timeout_ms / 1000 or CHECK_S_MAX, "check", task_id, hooks.check, _TIMEOUT_HINT
             )
+
+    async def wait_ready(self, task_id: str, hooks: BackupHooks) -> None:
+        """Repeats the service's own `ready` until it succeeds. A recipe's scripts repeat theirs themselves."""
+        if hooks.recipe or not hooks.HasField("ready"):
+            return None
+        seconds_max = hooks.timeout_ms / 1000 or CHECK_S_MAX
+        problem = "the ready command has not ended"
+        with trio.move_on_after(seconds_max):
+            while True:
+                try:
+                    return await self._run("ready", task_id, hooks.ready)
+                except StorageFailure as error:
+                    problem = str(error)
+                await trio.sleep(READY_PAUSE_S)
+        raise StorageFailure(f"its server was not ready within {_format_duration(seconds_max)}: {problem}")
 
     async def cause_in_log(self, task_id: str) -> str:
         """Returns the log line that best explains why a task ended, or "" if its log cannot be read."""

@@ -24,7 +24,7 @@ from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volume_release import is_being_released, is_scaled_away
 from daemon.state.volumes import uses
-from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupSnapshot
+from proto.data_backups_pb2 import BackupHooks, BackupJob, BackupRun, BackupSnapshot
 from proto.objects_pb2 import Mount, Service, ServiceSpec, Task, Volume
 from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
 from raft.cluster_level import feature_level_of
@@ -153,13 +153,19 @@ def restart_users(draft: Draft, volume: Volume, reason: str) -> None:
             stop_and_replace(draft, task, reason)
 
 
-def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
-    """Restarts the tasks that mount the restored path or one below it, since they still see the old files."""
+def restart_mounters(draft: Draft, volume: Volume, run: BackupRun) -> None:
+    """Restarts the tasks that still see the files that the restore of a path has replaced.
+
+    Those are the ones that mount the path or one below it, and for a database all that may have it open.
+    """
     for task in filter(alive, _tasks_of(draft, volume)):
         service = draft.store.get(Service, task.service_id)
         mounts = _mounts_in(draft.store, service, spec_of(task), volume) if service is not None else []
-        if any(PurePosixPath(mount.subpath).is_relative_to(path) for mount in mounts):
+        subpaths = [PurePosixPath(mount.subpath) for mount in mounts]
+        if any(subpath.is_relative_to(run.path) for subpath in subpaths):
             stop_and_replace(draft, task, f"the path that it mounts of volume {volume.meta.name} was restored")
+        elif run.result.restarts_users and any(map(PurePosixPath(run.path).is_relative_to, subpaths)):
+            stop_and_replace(draft, task, f"a database in volume {volume.meta.name} was restored")
 
 
 def plan_progress(draft: Draft, volume_id: str, run_id: str, node_id: str, restarts: int) -> None:

@@ -276,7 +276,7 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
     elif not run.result.error:
         status.awaited = status.loading = False
         if run.path:
-            restart_mounters(draft, volume, run.path)
+            restart_mounters(draft, volume, run)
         elif run.load or run.restore.kind != DUMP:
             status.restored.CopyFrom(run)
             accept_present(draft, volume)

@@ -23,22 +23,26 @@ from daemon.agent.volumes.importing import VolumeImports
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.backup.data.hooks import Hooks, TaskHooks
+from daemon.operations.backup.data.ports import answering_ports, wait_for_ports
 from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.room import RoomMaker
 from daemon.operations.backup.data.work import DUMP_FILE, BackupContext
 from daemon.state.anonymous_volumes import overwrite_refusal
 from daemon.state.volumes import uses
+from net.network import Network
 from proto.data_backups_pb2 import BackupHooks, BackupResult, BackupRun
 from proto.objects_pb2 import DESIRED_STATE_RUNNING, HEALTH_HEALTHY, Volume
 from proto.process import durable
 from proto.volume_data_pb2 import VolumeTarget
 from spec.formatting import plural
-from spec.volumes.backup_recipes import RECIPES, SUBPATH
+from spec.volumes.backup_recipes import SUBPATH, dumped_names
 from spec.volumes.backups import DUMP
 from storage import file_dumps, initial_files, postgres_settings, server_folders, volume_import
 from storage.errors import NotFound, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.restic.process import ResticFailure, Write
+from storage.sqlite import pairing
+from storage.sqlite.files import LOGS
 from storage.trees import is_empty
 
 POLL_S = 0.25
@@ -57,6 +61,7 @@ class Restorer:
     gate: RestoreGate
     may_have: Callable[[str], bool]
     room: RoomMaker
+    network: Network
 
     async def restore(self, context: BackupContext) -> BackupResult:
         try:
@@ -92,9 +97,15 @@ class Restorer:
 
     async def _restore_path(self, context: BackupContext, target: VolumeTarget) -> BackupResult:
         run = context.job.run
+        has_databases = False
 
         async def unpack(path: Path) -> None:
+            nonlocal has_databases
             new_folder = await _unpack(context, path, [], run.path)
+            if await trio.to_thread.run_sync(pairing.is_database_at, new_folder, run.path):
+                for log in LOGS:  # a copy that is not consistent by itself has them
+                    await _restore_files(context, new_folder, [], run.path + log)
+            has_databases = await trio.to_thread.run_sync(pairing.has_databases, path, run.path)
             await trio.to_thread.run_sync(durable.sync_tree, new_folder.parent)
 
         target.path = run.path
@@ -105,7 +116,7 @@ class Restorer:
                 raise
             advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
             raise NotFound(f"{error} beside its dump; {advice}") from None
-        result = BackupResult(trash_id=import_result.trash_id)
+        result = BackupResult(trash_id=import_result.trash_id, restarts_users=has_databases and run.replace)
         if import_result.left_count:
             skipped_files = plural(import_result.left_count, "existing file")
             result.warnings.append(f"only missing files came back; use --replace to overwrite the {skipped_files} too")
@@ -115,6 +126,7 @@ class Restorer:
         run = context.job.run
         result = BackupResult()
         await self._check_data_inside(context, path)
+        ports = await self._expected_ports(context)
         new_folder = await _unpack(context, path, context.excluded() if run.load else [])
         needs_load = run.load and not await _unpack_file_dump(context, new_folder)
         is_postgres = any(hook.recipe == "postgres" for hook in context.job.hooks.values())
@@ -125,14 +137,14 @@ class Restorer:
         async with self._stage(context) as stage:
             await self._stop(context, stage)
             if settings is not None:
-                task_id, hooks = await self._start(context, stage, new_folder)
+                task_id, hooks = await self._start(context, stage, new_folder, ports)
                 await self._check_data_inside(context, path)  # check again, as the service may have had no task before
                 self.gate.end_checks(task_id)
                 result = await self._load(context, (task_id, hooks))
                 await self._stop(context, stage)
                 result.warnings.extend(await trio.to_thread.run_sync(postgres_settings.put_back, new_folder, settings))
             await trio.to_thread.run_sync(durable.sync_tree, new_folder.parent)
-            task_id, hooks = await self._start(context, stage, new_folder)
+            task_id, hooks = await self._start(context, stage, new_folder, ports)
             await self.hooks.check(task_id, hooks, drill=bool(run.drill_of))
             result.unchecked = not _is_checked(context, task_id, hooks)
             await trio.sleep(UNCHECKED_DRILL_S if result.unchecked and run.drill_of else SETTLE_S)
@@ -198,7 +210,7 @@ class Restorer:
             return
         raise StorageFailure(f"its tasks have not stopped within {TASK_S_MAX / 60:.0f} minutes")
 
-    async def _start(self, context: BackupContext, stage: Stage, folder: Path) -> TaskHooks:
+    async def _start(self, context: BackupContext, stage: Stage, folder: Path, expected_ports: list[int]) -> TaskHooks:
         def has_failed() -> bool:
             """Returns whether a new task has ended for lack of space.
 
@@ -208,7 +220,33 @@ class Restorer:
 
         stage.folder = folder
         earlier_task_ids = {*stage.task_ids}
-        return await self._ready_task(context, stage.task_ids.__contains__, has_failed)
+        task_id, hooks = await self._ready_task(context, stage.task_ids.__contains__, has_failed)
+        await self._wait_for_server(context, task_id, hooks, expected_ports)
+        return task_id, hooks
+
+    async def _expected_ports(self, context: BackupContext) -> list[int]:
+        """Returns the ports that the server answered on when it made the dump. Older dumps do not say, so then it
+        returns those of the task that has the present data."""
+        run = context.job.run
+        if run.restore.ports or not run.load:
+            return [*run.restore.ports]
+        volume = self.view.volume(run.drill_of) or context.volume
+        users = [user for user in context.running() if uses(user.task, volume)]
+        if not run.drill_of:
+            users = [user for user in users if user.task.service_id in context.job.hooks]
+        return sorted({port for user in users for port in await answering_ports(self.network, user.status.pid)})
+
+    async def _wait_for_server(
+        self, context: BackupContext, task_id: str, hooks: BackupHooks, ports: list[int]
+    ) -> None:
+        """Waits for the final server of a service that has no `ready` command. A health check may pass earlier."""
+
+        def process_ids() -> list[int]:
+            return [user.status.pid for user in context.users() if user.task.meta.id == task_id]
+
+        for process_id in process_ids() if ports and not hooks.HasField("ready") else ():
+            enter_phase(context.progress, f"waits until the service listens on port {', '.join(map(str, ports))}")
+            await wait_for_ports(self.network, process_id, ports, lambda: bool(process_ids()))
 
     async def _ready_task(
         self,
@@ -230,6 +268,7 @@ class Restorer:
         raise StorageFailure(f"no task of its service has become healthy within {TASK_S_MAX / 60:.0f} minutes{detail}")
 
     async def _load(self, context: BackupContext, task_hooks: TaskHooks) -> BackupResult:
+        await self.hooks.wait_ready(*task_hooks)
         report_progress = enter_phase(context.progress, "loading")
 
         async def feed(write: Write) -> None:
@@ -250,8 +289,8 @@ def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
 
 def _is_checked(context: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
     """Returns whether a health check, a probe or a command has shown that the task works."""
-    has_recipe_check = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
-    has_command = has_recipe_check or (bool(context.job.run.drill_of) and hooks.HasField("check"))
+    has_ready_command = hooks.HasField("ready") and not dumped_names(hooks)
+    has_command = has_ready_command or (bool(context.job.run.drill_of) and hooks.HasField("check"))
     return has_command or any(
         user.status.health == HEALTH_HEALTHY for user in context.users() if user.task.meta.id == task_id
     )
@@ -261,6 +300,15 @@ async def _unpack(context: BackupContext, path: Path, exclude: list[str], only_p
     """Puts the files of the backup beside the volume's data at `path`, and returns their folder."""
     snapshot = context.job.run.restore
     new_folder = await trio.to_thread.run_sync(volume_import.make_beside, path)
+    await _restore_files(context, new_folder, exclude, only_path)
+    if snapshot.kind == DUMP or only_path:
+        await trio.to_thread.run_sync(volume_import.make_top, path)
+    await trio.to_thread.run_sync(checked_folder, new_folder)
+    return new_folder
+
+
+async def _restore_files(context: BackupContext, new_folder: Path, exclude: list[str], only_path: str) -> None:
+    snapshot = context.job.run.restore
     if files_id := snapshot.files_id if snapshot.kind == DUMP else snapshot.id:
         report_progress = enter_phase(context.progress, "restoring")
         prefix = f"/{new_folder.name}/"
@@ -271,10 +319,6 @@ async def _unpack(context: BackupContext, path: Path, exclude: list[str], only_p
             [prefix + pattern for pattern in exclude],
             only_path and prefix + only_path,
         )
-    if snapshot.kind == DUMP or only_path:
-        await trio.to_thread.run_sync(volume_import.make_top, path)
-    await trio.to_thread.run_sync(checked_folder, new_folder)
-    return new_folder
 
 
 async def _download_dump(context: BackupContext, new_folder: Path) -> Path:
@@ -291,7 +335,7 @@ async def _unpack_file_dump(context: BackupContext, new_folder: Path) -> bool:
     delete the files that no row refers to.
     """
     hooks = next((hook for _, hook in sorted(context.job.hooks.items()) if hook.HasField("load")), BackupHooks())
-    names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
+    names = dumped_names(hooks)
     if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where the files go
         return False
     dump = await _download_dump(context, new_folder)
