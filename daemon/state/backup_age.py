@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 
 from daemon.state.backup_histories import history_of, own_cluster
 from daemon.state.backup_retention import snapshot_summary
-from daemon.state.backup_schedules import newest_backup, policy_at, policy_targets
+from daemon.state.backup_schedules import all_statuses, newest_backup, policy_at, policy_targets
 from daemon.state.backups import Subject, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import tenant_of
@@ -27,6 +27,7 @@ from proto.objects_pb2 import Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import DiskSetback
 from raft.cluster_level import feature_level_of
+from spec.volumes.backups import ID_CHARACTERS
 from spec.volumes.storage import full_name
 
 
@@ -78,6 +79,13 @@ def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequ
     is_newer_elsewhere = status.ahead.target != target and status.ahead.unix_ms > newest.unix_ms
     if not (status.HasField("ahead") and (newest.behind or (is_newer_elsewhere and not status.ahead.behind))):
         _set_ahead(status, newest, target)
+    # Other targets may have got backups of the older data while this one was out of reach. Their tags do not say so.
+    forgotten_by_id = {backup.id[:ID_CHARACTERS]: backup for backup in forgotten_snapshots}
+    for known in (backup for each in all_statuses(edited_subject) for backup in each.known):
+        if known.id in forgotten_by_id:
+            known.behind = forgotten_by_id[known.id].behind
+        elif known.unix_ms > status.ahead.unix_ms and known.id != status.ahead.id:
+            known.behind = True
 
 
 def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> None:

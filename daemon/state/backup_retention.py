@@ -139,6 +139,7 @@ def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
         snapshot.incomplete = snapshot.incomplete or snapshot.id.startswith(tuple(status.incomplete_ids))
         if (summary := summaries_by_id.get(snapshot.id[:ID_CHARACTERS])) is not None:
             snapshot.manual = snapshot.manual or summary.manual
+            snapshot.behind = snapshot.behind or summary.behind
             snapshot.shrunk = summary.shrunk
             snapshot.bytes = snapshot.bytes or summary.bytes
             snapshot.files = snapshot.files or summary.files

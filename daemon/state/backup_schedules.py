@@ -100,15 +100,18 @@ def used_targets(volume: Volume) -> list[str]:
     return [*dict.fromkeys([*policy_targets(volume), *last_backups(volume)])]
 
 
+def earlier_schedule(before: Volume, after: Volume, target: str) -> Schedule:
+    """Returns the schedule that the one for `target` replaces, which is the old one's if the only target changes."""
+    if before.backup.more or after.backup.more:
+        return Schedule(policy_at(before, target) or BackupPolicy(), status_at(before, target))
+    return Schedule(before.backup, before.backup_status)
+
+
 def loses_backups_at(before: Volume, after: Volume, target: str) -> bool:
-    known_backups = status_at(before, target).known
-    has_backups = bool(last_backups(before))  # the target may have some that the cluster no longer remembers
-    policy = policy_at(before, target)
-    if policy is None and target not in last_backups(before):
-        if before.backup.more or after.backup.more:
-            return False
-        policy, known_backups = policy_of(before), before.backup_status.known  # it takes the place of the only target
-    return has_backups and keeps_less(policy, policy_at(after, target), known_backups)
+    policy, status = earlier_schedule(before, after, target)
+    if after.backup.more and not policy.target and all(backup.manual for backup in status.known):
+        return False  # a further target that has only backups by hand, which retention spares
+    return status.HasField("good") and keeps_less(policy, policy_at(after, target), status.known)
 
 
 def loses_backups(before: Volume, after: Volume) -> bool:
@@ -135,7 +138,7 @@ def set_policies(volume: Volume, backup: BackupPolicy | None) -> None:
     if backup is not None:
         volume.backup.CopyFrom(backup)
     targets = policy_targets(volume)
-    if targets == old_targets or not (status.others or targets[1:]):
+    if targets == old_targets or not (status.others or targets[1:] or old_targets[1:]):
         return
     stamp_unix_ms = max(each.stamp_unix_ms for each in all_statuses(volume))
     new_first = volume.backup.target or newest_backup(volume).target or old_first
@@ -159,7 +162,7 @@ def _move_to_front(status: BackupStatus, target: str) -> None:
         other = status.others[holder]
         _move(status, BackupStatus() if other.HasField("good") else other, _HISTORY)
     if target in status.others:
-        if not status.HasField("good"):
+        if status.others[target].HasField("good") or not status.HasField("good"):
             _move(status.others[target], status, _HISTORY)
         del status.others[target]
 

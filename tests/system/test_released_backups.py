@@ -1,4 +1,4 @@
-"""A repository that 0.7.0 wrote is verified, restored and rehearsed by this version."""
+"""What earlier releases backed up is verified, restored and rehearsed by this version."""
 
 from __future__ import annotations
 
@@ -61,3 +61,34 @@ def test_its_backups_serve_a_rehearsal_and_the_upgraded_cluster(
         cluster.fairway("volume", "restore", "site/rows", "--replace")
         cluster.fairway("volume", "restore", "site/files", "--path", "a", "--replace")
         assert cluster.fairway(*READ).stdout.split() == ["row", "file"]
+
+
+def test_a_volume_of_a_release_with_one_target_gets_a_second(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """That release has not recorded the newest backup, which went to another target by hand."""
+    (tmp_path / "password").write_text("correct horse battery staple\n")
+    (file := tmp_path / "site.yaml").write_text(APP)
+    with released("0.19.3", 1, tmp_path_factory) as cluster:
+        cluster.load_image("static-web")
+        for name in ("nas", "usb"):
+            (tmp_path / name).mkdir()
+            access = (f"--repository={tmp_path / name}", f"--password-file={tmp_path}/password")
+            cluster.old_client("backup", "target", "create", name, *access)
+        cluster.old_client("deploy", str(file))
+        for name in ("nas", "usb"):
+            run_in_task(cluster, "site/web", "sh", "-c", f"echo {name} | tee /rows/a >/files/a")
+            cluster.old_client("volume", "backup", "site/files", "--to", name)
+        file.write_text(APP.replace("to: nas", "to: [nas, usb]"))
+        assert "feature level 19" in cluster.fairway("deploy", str(file), ok=False).stderr
+        good = cluster.json("volume", "inspect", "site/files")[0]["backup_status"]["good"]
+        cluster.upgrade_all()
+
+        run_in_task(cluster, "site/web", "rm", "/files/a")
+        cluster.fairway("volume", "restore", "site/files", "--path", "a")
+        assert cluster.fairway(*READ).stdout.split() == ["usb", "usb"]
+        cluster.fairway("deploy", str(file))
+        assert cluster.json("volume", "inspect", "site/files")[0]["backup_status"]["good"] == good
+        cluster.old_client("volume", "backup", "site/files")
+        listed = cluster.json("backup", "ls", "--volume", "site/files")
+        assert [each["target"] for each in listed] == ["nas", "usb", "nas", "usb"]

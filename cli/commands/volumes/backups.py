@@ -112,8 +112,12 @@ def ls(options: argparse.Namespace) -> int:
     if not (volume or options.target):
         raise CommandFailed("list backups", _MISSING_SOURCE_MESSAGE, EXIT_USAGE)
     operation = f"list the backups of volume {volume}" if volume else f"list the backups at {options.target}"
-    request = messages.ListBackupsRequest(volume=volume, target=options.target, cluster=options.cluster)
+    request = messages.ListBackupsRequest(
+        volume=volume, target=options.target, cluster=options.cluster, allow_incomplete=True
+    )
     reply = connected(options, operation).read(operation).ListBackups(request, timeout=LIST_SECONDS_MAX)
+    for warning in reply.warnings:
+        output.warn(warning)
     now = time.time_ns() // 1_000_000
 
     def row(backup: messages.BackupSnapshot) -> tuple[str, ...]:
@@ -147,7 +151,7 @@ def ls(options: argparse.Namespace) -> int:
             f"The last {'drill' if last_restore.drill_of else 'restore'} that worked was {age} ago: "
             f"{describe_restore(last_restore)}."
         )
-    return code
+    return EXIT_FAILED if reply.incomplete else code
 
 
 def _format_time(snapshot: messages.BackupSnapshot) -> str:
@@ -168,7 +172,9 @@ def follow(
         output.warn(problem)
     interrupt_note = "It continues in the cluster."
     with waiting(cluster, operation, timeout, interrupt_note, LEADERLESS_SECONDS_MAX) as wait:
+        ended_unix_ms: dict[str, int] = {}  # by subject, whose backups to several targets take turns
         for entry in reply.runs:
+            entry.run.started_unix_ms = max(entry.run.started_unix_ms, ended_unix_ms.get(entry.subject_id, 0))
             for warning in entry.warnings:
                 output.warn(warning)
             if entry.run.restore.shrunk:
@@ -179,6 +185,7 @@ def follow(
                 entry.run.result.CopyFrom(_wait(wait, operation, entry))
             result = entry.run.result
             wait_for_replaced_tasks(cluster, operation, result.stopping_task_ids, timeout or Timeout(STOP_MS_DEFAULT))
+            ended_unix_ms[entry.subject_id] = result.finished_unix_ms
             for warning in result.warnings:
                 output.warn(warning)
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
@@ -207,7 +214,8 @@ def _summary(entry: messages.StartedBackups.Started) -> str:
     if run.HasField("restore"):
         backup = run.restore
         source = f"{backup.id[:ID_CHARACTERS]} ({KIND_LABELS.get(backup.kind, backup.kind)} of {_format_time(backup)})"
-        return f"Restored {f'{run.path} in ' * bool(run.path)}{entry.name} from backup {source} in {duration}."
+        path = f"{run.path} in " * bool(run.path)
+        return f"Restored {path}{entry.name} from backup {source} at {run.target} in {duration}."
     backup = result.snapshot
     amount = f"{humanize.size(result.bytes)}, {humanize.size(result.added_bytes)} new"
     line = f"Backed up {entry.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {duration}: {amount}."

@@ -7,14 +7,13 @@ from copy import deepcopy
 from daemon.node.errors import Kind, Refused
 from daemon.state.backup_retention import KNOWN_MAX, expired_backups, format_backups
 from daemon.state.backup_schedules import (
+    earlier_schedule,
     edit_status_at,
-    last_backups,
     loses_backups_at,
     policies_of,
     policy_at,
     policy_targets,
     set_policies,
-    status_at,
 )
 from daemon.state.backups import find_target
 from daemon.state.draft import Draft
@@ -117,18 +116,16 @@ def set_policy(draft: Draft, before: Volume, backup: BackupPolicy | None) -> str
             status.owed_since_unix_ms = 0
         if policy.target and loses_backups_at(before, volume, policy.target):
             status.retention_due = True
-            losses.append(_format_loss(before, policy, bool(volume.backup.more), draft.now_unix_ms))
+            losses.append(_format_loss(before, volume, policy, draft.now_unix_ms))
     return "; ".join(losses)
 
 
-def _format_loss(before: Volume, policy: BackupPolicy, names_target: bool, now_unix_ms: int) -> str:
+def _format_loss(before: Volume, after: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
     target = policy.target
-    old_policy = policy_at(before, target)
-    backups = status_at(before, target).known
-    if old_policy is None:
-        old_policy = BackupPolicy() if target in last_backups(before) else before.backup
+    old_policy, old_status = earlier_schedule(before, after, target)
+    backups = old_status.known
     retention = f"{format_retention(old_policy.keep) or 'all'} -> {format_retention(policy.keep)}"
-    change = f"volume {before.meta.name} keeps fewer backups{f' at {target}' * names_target} ({retention})"
+    change = f"volume {before.meta.name} keeps fewer backups{f' at {target}' * bool(after.backup.more)} ({retention})"
     if old_policy.cron != policy.cron:
         change += " and has another schedule"
     removed_backups = expired_backups(backups, policy, now_unix_ms)

@@ -140,3 +140,23 @@ def test_a_dump_that_waits_for_a_broken_database_gives_way_to_its_restore(one: C
     assert status(data).run.scheduled
     one.fairway(*RESTORE)
     assert read(one, "rows") == "first"
+
+
+@pytest.mark.parametrize("order", [("nas", "offsite"), ("offsite", "nas")])
+def test_backups_to_one_target_do_not_hide_what_was_forgotten_at_another(one: Cluster, order: tuple[str, str]) -> None:
+    nas, _ = add_target(one, "nas"), add_target(one)
+    data = database(one, {"to": order})
+    write(one, rows="old")
+    one.fairway(*BACK_UP)
+    put_back = saved_disk(one)
+    write(one, rows="new")
+    one.fairway(*BACK_UP, "--to", "nas")
+    newer, nas.failure = nas.of("db/data")[-1].id[:8], "it does not answer"
+    put_back()
+    one.fairway(*BACK_UP, "--to", "offsite")
+    nas.failure = ""
+    assert newer in one.fairway(*BACK_UP, "--to", "nas").stderr
+    assert (status(data).ahead.id, status(data).ahead.target) == (newer, "nas")
+    one.fairway(*RESTORE)
+    assert read(one, "rows") == "new"
+    assert "gone back" not in one.fairway(*BACK_UP).stderr

@@ -111,3 +111,19 @@ def test_a_denser_schedule_needs_manage_also_in_two_steps(one: Cluster) -> None:
     deploy()
     assert "manage" in deploy(ok=False, schedule="* * * * *")
     deploy(schedule="*/2 * * * *")
+
+
+def test_a_shorter_keep_at_a_further_target_needs_manage_also_in_two_steps(one: Cluster) -> None:
+    add_target(one)
+    nas, further = add_target(one, "nas"), {"to": "nas", "schedule": "* * * * *"}
+    deployed(one, [{"to": "offsite"}, further | {"keep": {"last": 5}}])
+    wait_made(one, nas, 3)
+    deployer = add_account(one, "ci", grant("deployer", "default"))
+
+    def deploy(*schedules: object, ok: bool = True) -> str:
+        backup = [{"to": "offsite"}, *schedules]
+        return deployer.deploy(compose("db", {"data": {"x-fairway": {"backup": backup}}}), ok=ok).stderr
+
+    assert "manage" in deploy(further | {"keep": {"last": 1}}, ok=False)
+    assert "no longer backed up to nas" in deploy()
+    assert "manage" in deploy(further | {"keep": {"last": 1}}, ok=False)

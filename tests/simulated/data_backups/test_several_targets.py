@@ -258,3 +258,31 @@ def test_two_targets_work_with_the_real_restic(restic: Restic, one: Cluster) -> 
     assert "--from nas" in refused(one, "volume", "restore", "db/data", "--replace")
     one.fairway("volume", "restore", "db/data", "--replace", "--from", "nas")
     assert read(one, "rows") == "first"
+
+
+def test_each_task_of_a_stateful_service_is_backed_up_to_each_target(one: Cluster) -> None:
+    nas, offsite = two_targets(one)
+    database(one, BOTH, service={"scale": 2, "x-fairway": {"stateful": True}}, dump="echo rows")
+    for volume in ("db/data.1", "db/data.2"):
+        wait_for_backups(one, nas, 1, volume), wait_for_backups(one, offsite, 1, volume)
+    assert len(verified(one, "--drill", "--volume", "db/data")) == 4
+
+
+def test_a_target_that_waits_for_a_long_upload_to_another_is_overdue(one: Cluster) -> None:
+    nas, offsite = two_targets(one)
+    offsite.transfer_s = 4500
+    deployed(one, {"to": ["nas", "offsite"], "schedule": "*/5 * * * *"})
+    watch = Watch(one)
+    one.sleep(3600)
+    assert "the backup to nas is overdue" in watch.fires("backup-overdue").reason and len(watch.news) == 1
+    wait_for_backups(one, nas, 1)
+
+
+def test_requested_backups_go_on_under_the_next_leader(cluster: Cluster) -> None:
+    nas, offsite = two_targets(cluster)
+    leader, (other, _) = cluster.leader(), cluster.followers()
+    deployed(cluster, {"to": ["nas", "offsite"]}, on=other)
+    nas.transfer_s = 30
+    cluster.simulation.later(10, leader.cut_power)
+    assert cluster.fairway(*BACK_UP, host=other).stdout.count("Backed up") == 2
+    assert (nas.made, offsite.made) == (1, 1)

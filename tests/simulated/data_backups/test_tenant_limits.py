@@ -104,3 +104,17 @@ def test_the_quota_is_refused_while_a_host_would_ignore_it(
         monkeypatch.setattr(f"cli.commands.tenants.{module}.require_known_limits", lambda *_: None)
     for command in (LIMIT, ("tenant", "update", *LIMIT[2:])):
         assert f"too old for {'--backups' if client_checks else 'a quota of backups'}" in refused(one, *command)
+
+
+def test_a_quota_that_is_used_up_at_one_target_leaves_the_other_alone(one: Cluster) -> None:
+    offsite, nas = deploy_red(one), add_target(one, "nas", "--for-tenant", "red")
+    one.fairway(*LIMIT)
+    for letter in (b"a", b"b"):
+        fill(one, letter * 60_000)
+        one.fairway(*BACK_UP)
+    one.deploy(compose("db", {"data": {"x-fairway": {"backup": {"to": ["offsite", "nas"]}}}}), *RED, "--settle", "0s")
+    assert "of backups at offsite" in refused(one, *BACK_UP)
+    assert (offsite.made, nas.made) == (2, 1)
+    warnings = one.fairway("tenant", "update", "red", "--remove", "backup-target=nas").stderr
+    assert "will fail without the target nas" in warnings
+    assert "no backup target 'nas'" in refused(one, "backup", "ls", "--volume", "db/data", "--from", "nas", *RED)

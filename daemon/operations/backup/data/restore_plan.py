@@ -205,10 +205,6 @@ def _warnings(draft: Draft, volume: Volume, choice: RestoreChoice, request: Rest
             "later backups are passed over, because the cluster had gone back in time when it made them. For the last "
             f"of those, restore with --backup {behind.id[:ID_CHARACTERS]}"
         )
-    elif 0 < (ahead := choice.volume.backup_status.ahead).unix_ms < choice.snapshot.unix_ms and not (
-        request.snapshot or request.at_unix_ms or choice.snapshot.id.startswith(ahead.id)
-    ):
-        yield f"the cluster has gone back in time, so backup {ahead.id} at {ahead.target} may have newer data"
     if (lost := choice.lost) is not None:
         yield (
             f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
