@@ -65,7 +65,7 @@ def main() -> int:
     memory.limit_arenas()
     failure = ""
     try:
-        grpc_trio.run(_run, config)
+        grpc_trio.run(_run, config, arguments.config or configuration.DEFAULT_PATH)
     except* (Refused, IdentityBroken, MemberFault) as group:
         failure = "; ".join(str(error) for error in _leaf_exceptions(group))
     return _fail(failure, 1) if failure else 0
@@ -81,10 +81,10 @@ def _run_once(job: Callable[[configuration.Config, Machine], Awaitable[None]], c
     return _fail(failure, 1)
 
 
-async def _run(config: configuration.Config) -> None:
+async def _run(config: configuration.Config, settings_file: Path) -> None:
     async with trio.open_nursery() as nursery:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            daemon = Fairwayd(config, Machine(config))
+            daemon = Fairwayd(config, Machine(config, settings_file))
             await nursery.start(daemon.run)
             # Exempt the objects that live as long as the daemon from later garbage collections.
             gc.collect()

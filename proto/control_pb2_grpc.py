@@ -43,6 +43,7 @@ from proto import summaries_pb2 as proto_dot_summaries__pb2
 from proto import tenants_api_pb2 as proto_dot_tenants__api__pb2
 from proto import trash_pb2 as proto_dot_trash__pb2
 from proto import volume_data_pb2 as proto_dot_volume__data__pb2
+from proto import volume_folder_pb2 as proto_dot_volume__folder__pb2
 from proto import web_page_pb2 as proto_dot_web__page__pb2
 from proto import webhooks_pb2 as proto_dot_webhooks__pb2
 from proto import why_pb2 as proto_dot_why__pb2
@@ -142,6 +143,11 @@ class LocalStub:
                 request_serializer=proto_dot_membership__api__pb2.ReconnectRequest.SerializeToString,
                 response_deserializer=proto_dot_membership__api__pb2.ReconnectReply.FromString,
                 _registered_method=True)
+        self.MoveVolumes = channel.unary_stream(
+                '/fairway.v1.Local/MoveVolumes',
+                request_serializer=proto_dot_volume__folder__pb2.MoveVolumesRequest.SerializeToString,
+                response_deserializer=proto_dot_volume__folder__pb2.MoveVolumesReply.FromString,
+                _registered_method=True)
 
 
 class LocalServicer:
@@ -234,6 +240,13 @@ class LocalServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def MoveVolumes(self, request, context):
+        """Copies the default pool to another folder, and restarts fairwayd with that. Each reply has the progress so far.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LocalServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -301,6 +314,11 @@ def add_LocalServicer_to_server(servicer, server):
                     servicer.Reconnect,
                     request_deserializer=proto_dot_membership__api__pb2.ReconnectRequest.FromString,
                     response_serializer=proto_dot_membership__api__pb2.ReconnectReply.SerializeToString,
+            ),
+            'MoveVolumes': grpc.unary_stream_rpc_method_handler(
+                    servicer.MoveVolumes,
+                    request_deserializer=proto_dot_volume__folder__pb2.MoveVolumesRequest.FromString,
+                    response_serializer=proto_dot_volume__folder__pb2.MoveVolumesReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -655,6 +673,33 @@ class Local:
             '/fairway.v1.Local/Reconnect',
             proto_dot_membership__api__pb2.ReconnectRequest.SerializeToString,
             proto_dot_membership__api__pb2.ReconnectReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MoveVolumes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/fairway.v1.Local/MoveVolumes',
+            proto_dot_volume__folder__pb2.MoveVolumesRequest.SerializeToString,
+            proto_dot_volume__folder__pb2.MoveVolumesReply.FromString,
             options,
             channel_credentials,
             insecure,

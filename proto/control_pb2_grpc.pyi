@@ -48,6 +48,7 @@ from proto import summaries_pb2 as _summaries_pb2
 from proto import tenants_api_pb2 as _tenants_api_pb2
 from proto import trash_pb2 as _trash_pb2
 from proto import volume_data_pb2 as _volume_data_pb2
+from proto import volume_folder_pb2 as _volume_folder_pb2
 from proto import web_page_pb2 as _web_page_pb2
 from proto import webhooks_pb2 as _webhooks_pb2
 from proto import why_pb2 as _why_pb2
@@ -265,6 +266,8 @@ class LocalStub:
     """On a voter: signs a certificate for a new admin. Needs no leader."""
     Reconnect: _grpc.UnaryUnaryMultiCallable[_membership_api_pb2.ReconnectRequest, _membership_api_pb2.ReconnectReply]
     """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
+    MoveVolumes: _grpc.UnaryStreamMultiCallable[_volume_folder_pb2.MoveVolumesRequest, _volume_folder_pb2.MoveVolumesReply]
+    """Copies the default pool to another folder, and restarts fairwayd with that. Each reply has the progress so far."""
 
 @_typing.type_check_only
 class LocalAsyncStub(LocalStub):
@@ -292,6 +295,8 @@ class LocalAsyncStub(LocalStub):
     """On a voter: signs a certificate for a new admin. Needs no leader."""
     Reconnect: _aio.UnaryUnaryMultiCallable[_membership_api_pb2.ReconnectRequest, _membership_api_pb2.ReconnectReply]  # type: ignore[assignment]
     """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
+    MoveVolumes: _aio.UnaryStreamMultiCallable[_volume_folder_pb2.MoveVolumesRequest, _volume_folder_pb2.MoveVolumesReply]  # type: ignore[assignment]
+    """Copies the default pool to another folder, and restarts fairwayd with that. Each reply has the progress so far."""
 
 class LocalServicer(metaclass=_abc_1.ABCMeta):
     """Only on the Unix socket of a host: what concerns this host itself."""
@@ -394,6 +399,14 @@ class LocalServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_membership_api_pb2.ReconnectReply, _abc.Awaitable[_membership_api_pb2.ReconnectReply]]:
         """Looks for other hosts of the cluster at these addresses, after all have moved. Needs no leader."""
+
+    @_abc_1.abstractmethod
+    def MoveVolumes(
+        self,
+        request: _volume_folder_pb2.MoveVolumesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_volume_folder_pb2.MoveVolumesReply], _abc.AsyncIterator[_volume_folder_pb2.MoveVolumesReply]]:
+        """Copies the default pool to another folder, and restarts fairwayd with that. Each reply has the progress so far."""
 
 def add_LocalServicer_to_server(servicer: LocalServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

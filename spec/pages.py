@@ -16,6 +16,7 @@ class Page(enum.Enum):
     ADDRESSES = "reference/addresses"
     CERTIFICATES = "reference/certificates"
     DEVICES = "reference/devices"
+    DISK_MOVE = "guides/disks"
     HOSTS = "guides/hosts"
     INGRESS = "reference/ingress"
     MAINTENANCE = "reference/maintenance"

@@ -199,6 +199,18 @@ CLUSTER: tuple[Command, ...] = (
         (NODE, OUTPUT),
     ),
     Command(
+        "host move-volumes",
+        "cli.commands.move_volumes:run",
+        "Move this host's volumes to a folder on another disk. Their tasks are stopped while the data are copied.",
+        ("fairway host move-volumes /mnt/data/volumes --dry-run", "fairway host move-volumes /mnt/data/volumes"),
+        (
+            option("folder", metavar="FOLDER", help="an empty or new folder on this host"),
+            flag("--dry-run", help="only check, and show how much would be copied and which tasks would stop"),
+            YES,
+            OUTPUT,
+        ),
+    ),
+    Command(
         "host promote",
         "cli.commands.promote:promote",
         "Make a worker a host that may vote, and wait for it. It gets the cluster's key; its tasks keep running.",

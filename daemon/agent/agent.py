@@ -224,6 +224,11 @@ class Agent:
         await runner.over.wait()
         return runner.status
 
+    def end_for_host(self, task_id: str, reason: str) -> None:
+        """Begins to stop the task, if it runs, so that it is replaced."""
+        if (runner := self._runners.get(task_id)) is not None:
+            runner.end_for_host(reason)
+
     # ---- queries from the garbage collector and the status API ---------------------------------------
 
     def running(self) -> list[TaskRunner]:

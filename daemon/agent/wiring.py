@@ -21,6 +21,7 @@ from daemon.agent.tasks.debug_containers import DebugContainers
 from daemon.agent.volumes.covered_files import CoveredFileSearch
 from daemon.agent.volumes.disk_age import mark_disk_age
 from daemon.agent.volumes.metrics import volume_metrics
+from daemon.agent.volumes.mount_watch import MountWatch
 from daemon.agent.volumes.trash import HostTrash
 from daemon.agent.volumes.unchanged import watch_unchanged
 from daemon.leader.disk_accounting import accounting_loop
@@ -95,6 +96,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
         background_loops={
             "unchanged volumes": partial(watch_unchanged, local_volumes, parts.view, parts.reports),
             "presence of volumes": data_guard.run,
+            "mounts of tasks": MountWatch(host_volumes.host).run,
             "trash": trash.run,
             "age of the disk": partial(mark_disk_age, parts.config.storage.volumes_folder, parts.view, parts.reports),
         },

@@ -16,7 +16,8 @@ import trio
 from daemon.agent.tasks.etc_files import TaskFolders
 from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.stopping import stop_container, stop_in_order
-from daemon.agent.volumes.disks import holds_of, unmount_all
+from daemon.agent.volumes.disks import holds_of, mounts_folder, unmount_all
+from daemon.agent.volumes.mount_records import MountRecords
 from daemon.network.ingress.agent import remove_proxy
 from daemon.node.config.sections import Config
 from daemon.node.config.settings import proxy_settings
@@ -64,6 +65,7 @@ async def clean(config: Config, machine: Machine) -> None:
                 await _stop_tasks(config, runtime)
                 await _delete_containers(runtime)
                 await unmount_all(holds_of(config))
+                await trio.to_thread.run_sync(MountRecords(mounts_folder(config)).clear)
         await _drain_proxy(config)
         await trio.to_thread.run_sync(remove_proxy, proxy_settings(config))
         await machine.network(None).remove()

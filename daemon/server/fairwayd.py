@@ -42,11 +42,14 @@ from proto.process import clock, durable
 from proto.process.background_loops import keep_running
 from proto.process.grpc_trio import Portal
 from proto.rules.callers import Scope, ServedBy
+from proto.rules.levels import DATA_SAFETY_LEVEL
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
 
 HAND_OVER_S_MAX = 3.0  # the longest that a stopping daemon waits for the transfer of its leadership
+DISK_POLL_S = 2.0
+PROTECT_S_MAX = 5.0
 
 NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
 NOT_READY = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
@@ -57,6 +60,7 @@ class Fairwayd:
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
+        self._last_parts: Parts | None = None  # the same, until they have ended
         self.phase = "new"  # or "starting", "member", "removed"
         self.life = DaemonLifecycle(config.host, machine.versions())
         self.earlier = EarlierState(config, machine.system.machine_id)
@@ -81,19 +85,15 @@ class Fairwayd:
         """Serves until cancelled. Raises Refused if the socket or a port is unavailable, and MemberFault."""
         clock.use(self._machine.clock)
         self._only = await trio.to_thread.run_sync(lock_instance, self._config.host.run_folder)
-        await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
+        if not await trio.to_thread.run_sync(self.lost_identity.check_disk):
+            await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
         await trio.to_thread.run_sync(self.life.begin)
-        identity = await trio.to_thread.run_sync(self.lost_identity.load)
-        if identity is not None:
-            has_same_address = self._machine.sockets.is_own_address(identity.membership.address)
-            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, has_same_address)
+        identity = await self._load_identity()
         local = self._local
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             self._portal = self._machine.portal(nursery)
-            if identity is not None and not self.copy_problem:
-                peers = self._machine.peers(NodeTls(identity))
-                self.copy_problem = await voter_copy_problem(self._config, identity, self._machine.sockets, peers)
+            await self._check_not_copied(identity)
             handlers = [
                 service_handler(LOCAL, local, self._portal),
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
@@ -102,17 +102,43 @@ class Fairwayd:
             async with self._machine.unix_server(
                 self._config.socket_path, Gate(self.local_access_context), handlers, names
             ):
-                if self.copy_problem:
-                    logger.error("this host stays out of its cluster: %s", self.copy_problem)
-                elif identity is not None:
-                    self._is_member = True
-                    with self._start_under_way():
-                        await self.enter(identity, None)
+                await self._enter_again(identity)
                 if self._config.join.addresses:
                     nursery.start_soon(keep_running, "automatic joining", local.keep_joining)
                 logger.info("fairwayd is ready (%s)", self.phase)
                 task_status.started()
+                await self._wait_for_disk()
                 await trio.sleep_forever()
+
+    async def _load_identity(self) -> Identity | None:
+        identity = await trio.to_thread.run_sync(self.lost_identity.load)
+        if identity is not None:
+            has_same_address = self._machine.sockets.is_own_address(identity.membership.address)
+            self.copy_problem = await trio.to_thread.run_sync(self.earlier.copy_problem, identity, has_same_address)
+        return identity
+
+    async def _check_not_copied(self, identity: Identity | None) -> None:
+        if identity is not None and not self.copy_problem:
+            peers = self._machine.peers(NodeTls(identity))
+            self.copy_problem = await voter_copy_problem(self._config, identity, self._machine.sockets, peers)
+
+    async def _enter_again(self, identity: Identity | None) -> None:
+        if self.copy_problem:
+            logger.error("this host stays out of its cluster: %s", self.copy_problem)
+        elif identity is not None:
+            self._is_member = True
+            with self._start_under_way():
+                await self.enter(identity, None)
+
+    async def _wait_for_disk(self) -> None:
+        """Enters the cluster once the missing disk with the state is mounted, unless an operator gives that up."""
+        while self.lost_identity.elsewhere:
+            await trio.sleep(DISK_POLL_S)
+            async with self._local.membership_lock:
+                if self.lost_identity.elsewhere and not await trio.to_thread.run_sync(self.lost_identity.check_disk):
+                    await trio.to_thread.run_sync(keep_private, self._config.host.state_folder)
+                    await self._check_not_copied(identity := await self._load_identity())
+                    await self._enter_again(identity)
 
     async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
         """Starts everything that runs in a cluster.
@@ -121,8 +147,10 @@ class Fairwayd:
         """
         assert self._nursery is not None
         await trio.to_thread.run_sync(self.earlier.note_entered)
+        member = identity.membership.cluster_name, identity.membership.node_name
         self.lost_identity.forget()
         parts: Parts = await self._nursery.start(self._run_membership, identity, first)
+        await trio.to_thread.run_sync(self.lost_identity.disk.note_entered, *member)
         return parts
 
     @property
@@ -213,10 +241,21 @@ class Fairwayd:
         try:
             await self._serve_membership(identity, bootstrap_transaction, ended, task_status)
         finally:
+            await self._protect_mounts()
             if self.leaving and not self._is_member:
                 self.phase = "removed"  # set last, because whoever waits for this phase may join again at once
             self._membership_scope = self._removal = None
             ended.set()
+
+    async def _protect_mounts(self) -> None:
+        """Keeps a move of the disk from deleting what tasks write to, while nothing here would notice.
+
+        The next daemon ends that protection. One of a lower feature level would not, so it must be unable to follow.
+        """
+        parts, self._last_parts = self._last_parts, None
+        if parts is not None and (parts.view.cluster or objects.Cluster()).feature_level >= DATA_SAFETY_LEVEL:
+            with trio.move_on_after(PROTECT_S_MAX, shield=True), contextlib.suppress(OSError):
+                await parts.host_volumes.host.mounts.protect_all()
 
     async def _serve_membership(
         self,
@@ -253,7 +292,7 @@ class Fairwayd:
                 handlers,
                 [CONTROL.full_name, HOST.full_name],
             ):
-                self.parts = parts
+                self.parts = self._last_parts = parts
                 self.phase = "member"
                 self._is_member = True
                 nursery.start_soon(parts.link.connection.run)
@@ -274,6 +313,7 @@ class Fairwayd:
         """Forgets the cluster that removed this host. The last Raft state is kept for inspection."""
         self._is_member = False
         self.earlier.note_left(identity.membership.cluster_name)
+        self.lost_identity.disk.forget()
         identity.forget()
         set_aside(self._config.host.state_folder / "raft")
         secret_cache.remove_all(self._config.host.state_folder)
@@ -303,8 +343,11 @@ class Fairwayd:
     def _require_parts(self) -> Parts:
         if self.parts is None and self._is_member:
             raise Refused(NOT_READY, Kind.UNAVAILABLE)
-        if self.parts is None and self.lost_identity.damage:
-            raise Refused(f"{self.lost_identity.damage}; `fairway status` says what to do", Kind.NOT_POSSIBLE)
+        if self.parts is None and self.lost_identity.is_lost():
+            raise Refused(
+                f"this host cannot enter its cluster: {self.lost_identity.cause()}; `fairway status` says what to do",
+                Kind.NOT_POSSIBLE,
+            )
         if self.parts is None:
             raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
         return self.parts

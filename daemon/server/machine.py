@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import AsyncIterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -12,10 +14,11 @@ import trio
 from daemon.access.oidc.http import Web
 from daemon.agent.disk_guard.meter import DiskMeter
 from daemon.agent.reports import Reports
-from daemon.agent.volumes.disks import Disks, holds_of
+from daemon.agent.volumes.disks import Disks, holds_of, mounts_folder
 from daemon.agent.volumes.lease_renewal import RenewalThread
+from daemon.agent.volumes.mount_guard import GuardFolders, MountGuard
 from daemon.network.addresses.hooks.runner import run_hook
-from daemon.node.config.sections import Config
+from daemon.node.config.sections import DEFAULT_PATH, Config
 from daemon.node.config.settings import runtime_settings
 from daemon.node.host.discovery import Discovery
 from daemon.node.host.system import System
@@ -41,6 +44,7 @@ from proto.web_page_pb2 import WebPageOrder
 from raft.member import Member
 from raft.settings import Peer, RaftSettings
 from runtime.cgroups import Groups
+from runtime.inside.mounted import ContainerMounts
 from runtime.runtime import Runtime
 from storage.holds import Holds
 from storage.memory_files import MemoryFiles, mount_memory
@@ -51,7 +55,8 @@ from storage.volumes import LocalVolumes
 class Machine:
     """Represents the machine that this process runs on. Create one per process."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, settings_file: Path = DEFAULT_PATH) -> None:
+        self.settings_file = settings_file  # that `config` was read from
         self.clock = Clock()
         self.sockets = Sockets()
         self.system = System(config)
@@ -103,6 +108,10 @@ class Machine:
     def versions(self) -> Versions:
         return Versions()
 
+    def restart_daemon(self) -> None:
+        """Stops this daemon as `systemctl stop` would. Its unit starts it again, with the settings that it has then."""
+        os.kill(os.getpid(), signal.SIGTERM)
+
     # ---- disks ---------------------------------------------------------------------------------------
 
     def volumes(self) -> LocalVolumes:
@@ -118,6 +127,10 @@ class Machine:
 
     def disks(self, holds: Holds, reports: Reports) -> Disks:
         return Disks(self._config, holds, reports)
+
+    def mount_guard(self, disks: Disks, groups: Groups) -> MountGuard:
+        folders = GuardFolders(mounts_folder(self._config), self._config.host.state_folder, self.versions().folder)
+        return MountGuard(disks, ContainerMounts(groups), folders)
 
     def disk_meter(self, groups: Groups) -> DiskMeter:
         return DiskMeter(groups)

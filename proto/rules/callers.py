@@ -87,7 +87,7 @@ METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Local": _same_rule(
         LOCAL_ROOT,
         "Initialise Join Leave Status Restore Recover ExamineHost CheckHost "
-        "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext Reconnect",
+        "ListOwnImages ReadOwnSpace CollectOwnGarbage CreateContext Reconnect MoveVolumes",
     ),
     "fairway.v1.Control": {
         # Any caller

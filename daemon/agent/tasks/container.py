@@ -47,6 +47,7 @@ from daemon.agent.tasks.volumes import (
     with_volumes,
 )
 from daemon.agent.volume_names import volume_ids
+from daemon.agent.volumes.mount_guard import MountGuard
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import is_job
@@ -102,7 +103,9 @@ class ContainerHost:
         fence_kill: Callable[[str], FenceKill | None],
         restore_gate: RestoreGate,
         anonymous: AnonymousFolders,
+        mount_guard: MountGuard,
     ) -> None:
+        self._mount_guard = mount_guard
         self._anonymous = anonymous
         self._restore_gate = restore_gate
         self._runtime = runtime
@@ -149,13 +152,14 @@ class ContainerHost:
             raise TaskFailure("its variables cannot be decrypted; deploy the app again")
         task = expand_templates(task, self._view)
         self._task_state.note_creating(task.meta.id)
+        await self._mount_guard.release(task.meta.id)  # what an earlier try has noted
         await self._images.ensure(task.image_digest, task.spec.container.image, progress)
         await wait_for_owner(task, self._view, self._runtime, progress)
         await self._routes_ready(task, progress)
         project_files = await self._project_files.prepare(task, progress)
         open_volumes = await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
-        request = with_volumes(await self._request(task, project_files, open_volumes), open_volumes)
+        request = with_volumes(await self._request(task, project_files, open_volumes, progress), open_volumes)
         if task.spec.container.init_tasks:
             with self._runtime.hold_log(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # init tasks may call other services, as a migration does
@@ -181,7 +185,11 @@ class ContainerHost:
         await self._runtime.create(request)
 
     async def _request(
-        self, task: objects.Task, project_files: Mapping[str, Path], open_volumes: Mapping[str, TaskVolume]
+        self,
+        task: objects.Task,
+        project_files: Mapping[str, Path],
+        open_volumes: Mapping[str, TaskVolume],
+        progress: Callable[[str], None],
     ) -> ContainerRequest:
         spec = task.spec.container
         self._guard.check(task)
@@ -209,7 +217,7 @@ class ContainerHost:
             [(host.name, gateway if host.address == HOST_GATEWAY else host.address) for host in extra_hosts],
             owner_spec.domainname,
         )
-        mounts = await self._mounts(task, project_files, open_volumes)
+        mounts = await self._mounts(task, project_files, open_volumes, progress)
         secret_files, secret_variables = await self._secrets.prepare(task, self._folders.files / task.meta.id)
         return ContainerRequest(
             id=task.meta.id,
@@ -251,7 +259,11 @@ class ContainerHost:
         return open_volumes
 
     async def _mounts(
-        self, task: objects.Task, project_files: Mapping[str, Path], open_volumes: Mapping[str, TaskVolume]
+        self,
+        task: objects.Task,
+        project_files: Mapping[str, Path],
+        open_volumes: Mapping[str, TaskVolume],
+        progress: Callable[[str], None],
     ) -> tuple[BindMount | TmpfsMount, ...]:
         """Prepares the mounts. As in Docker, a fresh volume starts with the image's content at its mount point.
         `project_files` maps digests to the paths of project files."""
@@ -259,6 +271,7 @@ class ContainerHost:
         mount_needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
         if not mount_needs:
             return ()
+        await self._mount_guard.wait_unmoved(progress)
         devices = {name for name, opened_volume in open_volumes.items() if opened_volume.is_device}
         mount_needs = [
             need for need in mount_needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)
@@ -270,8 +283,7 @@ class ContainerHost:
         if anonymous_ids := await self._anonymous.open(task, targets):
             self._with_anonymous_volumes.add(task.meta.id)
         for volume in filter(None, map(self._view.volume, anonymous_ids.values())):
-            if volume.HasField("claim"):  # it has moved
-                await self._open_volume(task.meta.id, volume, lambda _: None)
+            await self._open_volume(task.meta.id, volume, progress)  # waits while its data are missing
         try:
             prepared = await self._volumes.prepare(
                 task.meta.id,
@@ -284,6 +296,7 @@ class ContainerHost:
                 paths,
                 subpaths,
             )
+            await self._mount_guard.note(task.meta.id, prepared, (opened.volume for opened in open_volumes.values()))
             if await trio.to_thread.run_sync(has_empty_data, task.spec, prepared):
                 self._task_state.note_new_volume(task.meta.id)
             if fresh_mounts := [mount for mount in prepared if mount.wants_image_content]:
@@ -474,6 +487,7 @@ class ContainerHost:
             await self._runtime.layers.keep(layer_of(task))
         await self._runtime.delete(task.meta.id)
         await self._init_tasks.remove(task)
+        await self._mount_guard.release(task.meta.id)
         await self._network.delete_task_network(task.meta.id)
 
     async def clean_up(self, task: objects.Task, keeps_layer: bool) -> None:

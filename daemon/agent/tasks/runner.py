@@ -223,6 +223,14 @@ class TaskRunner:
         self._wake.set()
         return True
 
+    def end_for_host(self, reason: str) -> None:
+        """Stops a running task for a fault of its host. Like one whose host went down, it is not to blame."""
+        if self.status.state == objects.TASK_STATE_RUNNING and self.runs and not self._failure:
+            logger.warning("task %s is %s", self.task.meta.name, reason)
+            self._failure = reason
+            self.status.end_unseen = True
+            self._wake.set()
+
     async def end_with_host(self) -> None:
         """Stops the container, because the host shuts down. The task is reported only as not ready, so the leader
         treats it like any task whose host goes down, whatever its exit code and restart policy."""

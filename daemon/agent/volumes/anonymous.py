@@ -18,6 +18,8 @@ from daemon.node.host.view import HostView
 from daemon.state.services import is_job
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Cluster, Task, Volume
+from proto.process import durable
+from proto.process.umask import usual_umask
 from proto.rules.levels import LAYER_LEVEL
 from proto.storage_pb2 import FoundVolume, TrashReport
 from runtime.errors import RuntimeFailure
@@ -26,7 +28,7 @@ from spec.volumes.trash import in_trash
 from storage import erase, initial_files
 from storage.mount_plan import anonymous_id
 from storage.replica import find_in
-from storage.volumes import LocalVolume, LocalVolumes
+from storage.volumes import LocalVolume, LocalVolumes, describe_folder
 
 
 def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) -> str:
@@ -83,6 +85,9 @@ class AnonymousVolumes:
         for target, volume_id in ids.items():
             await trio.to_thread.run_sync(_drop_outdated, self._volumes.path(volume_id), task.image_digest)
             if not is_job(task.spec):
+                if self._host.view.volume(volume_id) is None:  # so that a stored volume without a folder has lost it
+                    volume = LocalVolume(volume_id, task.app, "", task.meta.id)
+                    await trio.to_thread.run_sync(_make_folder, self._volumes.path(volume_id).parent, volume)
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
         return ids | await self._inherited_files(task)
 
@@ -233,6 +238,14 @@ def _is_blank(data: Path) -> bool:
     another storage driver; it looks anonymous only because the cluster was restored from an earlier backup.
     """
     return initial_files.is_unwritten(data) and not find_in(data.parent).claim
+
+
+@usual_umask()
+def _make_folder(folder: Path, volume: LocalVolume) -> None:
+    if not folder.exists():
+        durable.make_folder(folder.parent, 0o711)
+        durable.make_folder(folder)
+        describe_folder(folder, volume)
 
 
 def _drop_outdated(data: Path, image_digest: str) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 import trio
 
 from daemon.agent.tasks.volumes import OpenVolume, TaskVolume
+from daemon.agent.volumes.mount_guard import BEING_MOVED
 from daemon.agent.volumes.rehearsal_data import RehearsalData
 from daemon.agent.volumes.role import RETRY_S, VolumeHost
 from proto.objects_pb2 import TASK_STATE_RUNNING, Volume
@@ -21,8 +22,8 @@ from proto.process import ticker
 from proto.process.signals import Signal
 from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
-from spec.volumes.storage import SEARCHING, describe_missing
-from spec.volumes.trash import is_named
+from spec.volumes.storage import DEFAULT_POOL, SEARCHING, describe_missing
+from spec.volumes.trash import in_trash, is_named
 from spec.zones import stays_on_disconnect
 from storage import replica
 from storage.errors import StorageFailure
@@ -53,8 +54,10 @@ class DataGuard:
         self._changed = Signal()
         self._poll_now = Signal()
         self._versions: tuple[int, ...] = ()
+        host.mounts.on_problem = self._poll_now.set
         self._existing_ids: set[str] = set()  # ids of the plain folders that have been seen on disk
         self._reported_ids: set[str] = set()  # ids of the plain folders that have a report
+        self._awaited_ids: set[str] = set()  # ids of the plain folders that could not be opened
         # the inputs of the last scan, if it found no unused folder
         self._last_clean_scan: tuple[set[str], int] | None = None
 
@@ -107,9 +110,16 @@ class DataGuard:
         _check_not_searched_for(volume)
         view = self._host.view
         volume_id = volume.meta.id
-        if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
+        if self._host.mounts.moving_pool == DEFAULT_POOL:
+            raise Missing(BEING_MOVED)
+        try:
+            await self._host.mounts.settle(self._plain.path(volume_id).parent, is_new=volume.fresh)
+            if not await trio.to_thread.run_sync(self._exists, volume) and not self._may_create(volume):
+                raise self._missing(volume)
+        except Missing:
+            self._awaited_ids.add(volume_id)
             self._poll_now.set()
-            raise replica.missing_data_error(self._plain.path(volume_id).parent)
+            raise
         if not is_named(volume):
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
@@ -132,8 +142,16 @@ class DataGuard:
     def _may_create(self, volume: Volume) -> bool:
         return volume.fresh or not (self._leader_marks_fresh or volume.meta.id in self._existing_ids)
 
-    def _exists(self, volume_id: str) -> bool:
-        return replica.has_data(self._plain.path(volume_id).parent)
+    def _exists(self, volume: Volume) -> bool:
+        folder = self._plain.path(volume.meta.id).parent
+        # An anonymous volume has no data between the removal of one image's files and the copy of another's.
+        return folder.exists() if _is_anonymous(volume) else replica.has_data(folder)
+
+    def _missing(self, volume: Volume) -> Missing:
+        error = replica.missing_data_error(self._plain.path(volume.meta.id).parent)
+        if _is_anonymous(volume):
+            return Missing(f"{error}. Mount its disk, or start without them: `fairway deploy --renew-anon-volumes`")
+        return error
 
     async def run(self) -> None:
         """Reports until cancelled."""
@@ -155,14 +173,24 @@ class DataGuard:
                 nursery.cancel_scope.cancel()
 
     def _folders(self) -> dict[str, Volume]:
-        volumes = filter(is_named, self._host.view.volumes)
+        """Returns the plain folders to report. An anonymous volume is among them once a problem was found with it."""
+        view = self._host.view
+        self._awaited_ids = (self._awaited_ids | self._host.mounts.problems.keys()) & view.used_volume_ids
+        volumes = (
+            volume
+            for volume in view.volumes
+            if is_named(volume)
+            or (volume.HasField("anonymous") and (volume.problem or volume.meta.id in self._awaited_ids))
+        )
         return {volume.meta.id: volume for volume in volumes if not (volume.HasField("claim") or volume.removing)}
 
     async def _report_folders(self) -> None:
         folders_at_start = self._folders()
         reports = self._host.reports
         present_ids = (
-            await trio.to_thread.run_sync(lambda: {*filter(self._exists, folders_at_start)})
+            await trio.to_thread.run_sync(
+                lambda: {key for key, volume in folders_at_start.items() if self._exists(volume)}
+            )
             if folders_at_start
             else set()
         )
@@ -172,11 +200,14 @@ class DataGuard:
             reports.forget_volume(volume_id)
         self._reported_ids = {*folders}
         for volume_id, volume in folders.items():
-            if volume_id in present_ids:
+            problem = "" if volume.fresh else self._host.mounts.problems.get(volume_id, "")
+            if volume_id in present_ids and not problem:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))
-            elif volume is folders_at_start.get(volume_id) and not self._may_create(volume):
-                problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
-                reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
+            elif in_trash(volume) and not is_named(volume):  # a task has started without it
+                reports.volume(VolumeReport(volume_id=volume_id))
+            elif problem or (volume is folders_at_start.get(volume_id) and not self._may_create(volume)):
+                problem = problem or str(self._missing(volume))
+                reports.volume(VolumeReport(volume_id=volume_id, missing=is_named(volume), problem=problem))
 
     async def _report_search_results(self) -> None:
         finds = []
@@ -195,6 +226,10 @@ class DataGuard:
         unchanged = await self._plain.unchanged(ids) if ids else ()
         self._last_clean_scan = None if unused else state
         self._host.disks.report_unused([folder for folder in unused if folder.find.volume_id not in unchanged])
+
+
+def _is_anonymous(volume: Volume) -> bool:
+    return volume.HasField("anonymous") and not in_trash(volume)
 
 
 def _check_not_searched_for(volume: Volume) -> None:

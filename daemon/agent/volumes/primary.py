@@ -17,6 +17,7 @@ import trio
 
 from daemon.agent.volumes import conversion, space
 from daemon.agent.volumes.inner_trash import list_replaced, roll_back, trash_steps
+from daemon.agent.volumes.mount_guard import BEING_MOVED
 from daemon.agent.volumes.replication import Point, ReplicationSender
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
@@ -121,6 +122,9 @@ class Primary(Role):
             async with self.lock:
                 if not self.usable:
                     raise StorageFailure("its claim has ended")
+                if self.is_being_moved:
+                    raise Missing(BEING_MOVED)
+                await self._settle()
                 self._drop_ended_tasks()
                 await self._apply_changes()  # it may be possible to enlarge ext4 only while no task uses it
                 if task_id and task_id not in self.hold.tasks:
@@ -136,6 +140,18 @@ class Primary(Role):
                     raise
                 await self._clean_up_once(own_pin_count=int(not task_id))
         return self.driver
+
+    async def unmount(self) -> None:
+        self._sender.follow(())
+        while self._sender.busy:  # noqa: ASYNC110 the transfers were just cancelled
+            await trio.sleep(POLL_INTERVAL_S)
+        await super().unmount()
+        self._last_used_s = None
+
+    async def _settle(self) -> None:
+        """Brings the volume's folder up to date if it was moved or replaced. Raises Missing if it cannot be."""
+        if self.is_in_pool:
+            await self.host.mounts.settle(self.driver.folder, not self.volume.created, self.unmount)
 
     async def _clean_up_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
@@ -168,6 +184,7 @@ class Primary(Role):
                 return math.inf
         if volume.discard:
             return await self._discard()
+        await self._settle()
         if awaits_snapshot(volume):
             return POLL_INTERVAL_S
         self.waits_for_lease = not self.leased

@@ -23,6 +23,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.eviction import Evictor, Statvfs
+from daemon.agent.volumes.mount_guard import BEING_MOVED, MountGuard
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.trash_notes import new_note
 from daemon.node.errors import Refused
@@ -33,7 +34,7 @@ from proto.objects_pb2 import Volume
 from proto.process import clock
 from proto.process.signals import Signal
 from proto.storage_pb2 import CopyHeader, ListPointsReply, Trashed, VolumeCopy, VolumeReport
-from spec.volumes.storage import IMAGE, LOCAL, SEARCHING, driver_of, full_name, is_tracked
+from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, SEARCHING, driver_of, full_name, is_tracked
 from storage.drivers.driver import Driver
 from storage.errors import StorageFailure
 from storage.holds import Hold, Holds
@@ -64,6 +65,7 @@ class VolumeHost:
     peers: Peers
     disks: Disks
     holds: Holds
+    mounts: MountGuard
     has_task: Callable[[str], bool]  # whether anything of the task with this id may still be here
     # whether this machine is a clone of a host, which the leader has refused
     is_copy: Callable[[], bool] = lambda: False
@@ -113,6 +115,16 @@ class Role:
     def pool(self) -> str:
         return self.volume.pool
 
+    @property
+    def is_in_pool(self) -> bool:
+        """Returns whether the volume's data lie in its pool, rather than in memory or on a device."""
+        return driver_of(self.volume.storage) in (LOCAL, IMAGE)
+
+    @property
+    def is_being_moved(self) -> bool:
+        """Returns whether its pool is being copied to another disk, so that nothing may write to it."""
+        return self.is_in_pool and self.host.mounts.moving_pool == (self.pool or DEFAULT_POOL)
+
     @cached_property
     def _replica(self) -> Replica:
         driver = self.host.disks.driver(self.volume, self.pool)
@@ -143,7 +155,10 @@ class Role:
             changed = self.changed.next
             try:
                 async with self.lock:
-                    wait_s = math.inf if self.volume.search.restored else await self.step()
+                    if self.is_being_moved:
+                        wait_s = RETRY_S
+                    else:
+                        wait_s = math.inf if self.volume.search.restored else await self.step()
             except Exception as error:
                 if (problem := format_error(error)) != self.report.problem:
                     logger.warning("volume %s: %s", full_name(self.volume), problem)
@@ -155,6 +170,10 @@ class Role:
             self.send_report()
             with trio.move_on_after(wait_s):
                 await changed.wait()
+
+    async def unmount(self) -> None:
+        """Ends this host's own use of the volume. Call it under `lock`."""
+        await self.driver.unmount()
 
     def note_snapshots(self, points: Collection[str]) -> None:
         """Reports snapshots that the cluster does not know, as after it was restored from a backup, so that it adds
@@ -235,7 +254,7 @@ class Copy(Role):
         if self._copy_record.discard and not self.report.discarded:
             self.host.disks.check(self.pool)
             # a cluster that was restored from a backup may mistake the primary's data for a copy
-            if driver_of(self.volume.storage) in (LOCAL, IMAGE):
+            if self.is_in_pool:
                 await self._become_copy()
             await self.replica.delete()
             self.report.discarded = self._copy_record.id
@@ -272,6 +291,8 @@ class Copy(Role):
     async def _prepare(self, sent: str = "") -> None:
         if self.volume.search.restored:
             raise StorageFailure(SEARCHING)
+        if self.is_being_moved:
+            raise StorageFailure(BEING_MOVED)
         if self._copy_record.discard:
             raise StorageFailure("its copy there is being removed")
         self.host.disks.check(self.pool)

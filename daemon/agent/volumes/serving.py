@@ -73,7 +73,10 @@ class VolumeServing:
 
     @contextlib.asynccontextmanager
     async def files(self, volume_id: str, snapshot_id: str = "") -> AsyncIterator[Path]:
-        """Yields the folder of a volume, and keeps the volume from moving meanwhile. Raises StorageFailure."""
+        """Yields the folder of a volume, and keeps the volume from moving meanwhile.
+
+        Raises StorageFailure, also at the end if that folder is no longer the one that its tasks write to.
+        """
         volume = None
         with trio.move_on_after(VIEW_LAG_S_MAX if volume_id else 0):
             while (volume := self._host.view.volume(volume_id)) is None:  # noqa: ASYNC110 only after a change
@@ -84,10 +87,13 @@ class VolumeServing:
             async with keep_mounted(self._host, volume_id) as driver:
                 if snapshot_id and snapshot_id not in await driver.points():
                     raise StorageFailure("this snapshot cannot be exported; clone it and export the clone")
-                yield driver.data_at(snapshot_id) if snapshot_id else driver.data
+                async with self._host.mounts.unchanged(driver.folder):
+                    yield driver.data_at(snapshot_id) if snapshot_id else driver.data
         else:
             with self._host.pinned(volume_id):
-                yield await self._data_guard.folder(volume)
+                data = await self._data_guard.folder(volume)
+                async with self._host.mounts.unchanged(data.parent):
+                    yield data
 
     async def export(self, request: messages.ExportVolumeRequest, send: Send) -> None:
         with _errors_as_refusals():

@@ -202,7 +202,7 @@ class StorageConfig:
     volumes_folder: Path = _setting(
         Path("/var/lib/fairway/volumes"),
         check.absolute_path,
-        "folder of named volumes; if not set, `volumes` in `host.state_folder`",
+        "folder of volumes; if not set, `volumes` in `host.state_folder`",
     )
     allowed_bind_mounts: tuple[str, ...] = _setting(
         (), check.absolute_paths, "host folders that tasks may mount, in addition to [permissions](permissions.md)"

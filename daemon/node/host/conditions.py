@@ -28,6 +28,7 @@ FAILING_ROUTES = "failing routes"
 POOL_FULL = "pool full"
 POOL_FAILING = "pool failing"
 CSI_DRIVER = "CSI driver"
+MOUNTS = "displaced data"  # what tasks or the daemon write to is no longer at its path
 # These two are detected in daemon/node/host/updates.py.
 REBOOT_NEEDED = "reboot needed"
 SECURITY_UPDATES = "security updates"

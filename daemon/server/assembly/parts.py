@@ -249,7 +249,9 @@ class Parts:
 
         holds = machine.holds()
         disks = machine.disks(holds, reports)
-        host = VolumeHost(node_id, view, reports, peers, disks, holds, agent.may_have, self.contact.is_copy)
+        self.mount_guard = mounts = machine.mount_guard(disks, runtime.cgroups)
+        mounts.stop_task = agent.end_for_host
+        host = VolumeHost(node_id, view, reports, peers, disks, holds, mounts, agent.may_have, self.contact.is_copy)
         host.statvfs = machine.system.statvfs
         self.garbage.on_volume_pruned = disks.note_set_aside
         self.anonymous_volumes = AnonymousVolumes(host, volumes, self._image_volumes)
@@ -295,6 +297,7 @@ class Parts:
             self.host_volumes.fence_kill,
             self.restore_gate,
             self.anonymous_volumes,
+            self.mount_guard,
         )
 
     async def _image_volumes(self, digest: str) -> Sequence[str]:

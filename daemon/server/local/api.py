@@ -28,7 +28,7 @@ from daemon.node.identity import tokens
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.network_settings import VXLAN_PORT
 from daemon.node.rpc.caller import Caller
-from daemon.node.rpc.service import Receive
+from daemon.node.rpc.service import Receive, Send
 from daemon.operations.join.auto_join import POLL_INTERVAL_S, AutoJoin
 from daemon.operations.join.client import fetch_ca_fingerprints, join_cluster
 from daemon.operations.join.earlier_state import EarlierState
@@ -43,6 +43,7 @@ from daemon.server.local.lost_state import Repairs, lacks_state
 from daemon.server.local.outage import describe_outage
 from daemon.server.local.own_images import own_images
 from daemon.server.local.role_change import RoleChange
+from daemon.server.local.volume_move import move_volumes
 from daemon.server.machine import Machine
 from net.addresses import tunnel_mac
 from net.errors import KernelError
@@ -57,6 +58,7 @@ from proto.process import background_loops, clock, damaged
 from proto.rules.addresses import split_host_port
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
+from proto.volume_folder_pb2 import MoveVolumesRequest
 from raft.features import level
 from spec.pages import Page
 
@@ -113,18 +115,18 @@ class LocalApi:
         self._machine = machine
         self._config = config
         self._membership = membership
-        self._membership_lock = trio.Lock()
+        self.membership_lock = trio.Lock()
         self._started_s = clock.monotonic_s()
         self._lost_identity = membership.lost_identity
-        self.repairs = Repairs(lambda: membership.parts, membership.reenter, self._membership_lock)
+        self.repairs = Repairs(lambda: membership.parts, membership.reenter, self.membership_lock)
         self.role_change = RoleChange(
-            lambda: membership.parts, membership.reenter, self._membership_lock, membership.life
+            lambda: membership.parts, membership.reenter, self.membership_lock, membership.life
         )
         self._disaster = LocalDisaster(config, membership, machine)
         self._auto_join = AutoJoin(config, machine.discovery(), machine.sockets)
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
-        async with self._membership_lock:
+        async with self.membership_lock:
             await self._require_no_transition("initialise")
             self._require_new("initialise")
             if self._lost_identity.damage:
@@ -145,7 +147,7 @@ class LocalApi:
             return bootstrap.reply
 
     async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
-        async with self._membership_lock:
+        async with self.membership_lock:
             await self._require_no_transition("join")
             if await self._may_join_again(request):
                 name = self._require_member("join").identity.membership.node_name
@@ -171,17 +173,18 @@ class LocalApi:
     async def _wait_not_member(self) -> str:
         while True:
             # Without the lock, the files of an init or join in progress would look like leftovers.
-            async with self._membership_lock:
+            async with self.membership_lock:
                 if self._membership.phase not in _MEMBER_PHASES:
                     return await trio.to_thread.run_sync(self._why_cannot_join)
             await self._membership.wait_left()
             await trio.sleep(POLL_INTERVAL_S)
 
     def _why_cannot_join(self) -> str:
-        return self._membership.copy_problem or self._lost_identity.damage or self._membership.earlier.obstacle()
+        unusable = self._lost_identity.elsewhere or self._lost_identity.damage
+        return self._membership.copy_problem or unusable or self._membership.earlier.obstacle()
 
     async def _join_automatically(self, request: control.JoinClusterRequest) -> None:
-        async with self._membership_lock:
+        async with self.membership_lock:
             obstacle = await trio.to_thread.run_sync(self._why_cannot_join)
             if obstacle or self._membership.phase in _MEMBER_PHASES:
                 return  # an operator's command has changed the membership meanwhile
@@ -232,7 +235,7 @@ class LocalApi:
         await trio.to_thread.run_sync(set_aside, self._config.host.state_folder / "raft")
 
     async def restore(self, receive: Receive, caller: Caller) -> control.RestoreReply:
-        async with self._membership_lock:
+        async with self.membership_lock:
             await self._require_no_transition("restore")
             parts = self._membership.parts
             if parts is not None and not lacks_state(parts):
@@ -240,7 +243,7 @@ class LocalApi:
             return await self._disaster.restore(receive)
 
     async def recover(self, request: control.RecoverRequest, caller: Caller) -> control.RecoverReply:
-        async with self._membership_lock:
+        async with self.membership_lock:
             await self._require_no_transition("recover")
             return await self._disaster.recover(request)
 
@@ -274,6 +277,10 @@ class LocalApi:
             (reply.answered if address in answered_addresses else reply.silent).append(text)
         return reply
 
+    async def move_volumes(self, request: MoveVolumesRequest, _caller: Caller, send: Send) -> None:
+        await self._require_no_transition("move the volumes")
+        await move_volumes(self._require_member("move the volumes"), request, send)
+
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
         parts = self._membership.parts
         if parts is not None and (voter_parts := parts.voter_parts) is not None:
@@ -294,7 +301,7 @@ class LocalApi:
         return single_host_reply(report, name, member=False)
 
     async def leave(self, request: leaving.LeaveRequest, caller: Caller) -> leaving.LeaveReply:
-        async with self._membership_lock:
+        async with self.membership_lock:
             if self._membership.copy_problem:
                 await trio.to_thread.run_sync(damaged.set_aside, self._config.host.state_folder / "raft")
                 await trio.to_thread.run_sync(self._lost_identity.give_up)
@@ -358,13 +365,15 @@ class LocalApi:
     async def _require_no_transition(self, action: str) -> None:
         """Waits for a start or removal in progress.
 
-        Raises Refused if it takes too long, or if the identity on disk is another host's.
+        Raises Refused if it takes too long, if the identity on disk is another host's, or if its disk is missing.
 
         A starting member looks like a new host, but treating it as one would delete the state that is being read. A
         removed host is not new either until it has cleaned up.
         """
         if problem := self._membership.copy_problem:
             raise Refused(f"cannot {action} on this host: {problem}", Kind.NOT_POSSIBLE)
+        if self._lost_identity.elsewhere and action != "leave":
+            raise Refused(f"cannot {action}: {self._lost_identity.problem()}", Kind.NOT_POSSIBLE)
         with trio.move_on_after(START_S_MAX):
             await self._membership.wait_started()
             if self._membership.leaving:
@@ -447,7 +456,7 @@ class LocalApi:
         is_outside_cluster = parts is None and reply.phase not in _MEMBER_PHASES and not self._membership.copy_problem
         if is_outside_cluster and (problem := await trio.to_thread.run_sync(self._lost_identity.problem)):
             reply.identity_lost = True
-            join_message = "" if self._lost_identity.damage else reply.message
+            join_message = "" if self._lost_identity.damage or self._lost_identity.elsewhere else reply.message
             reply.message = f"This host cannot enter its cluster: {problem}. {join_message}".rstrip()
         return reply
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 
 from daemon.node.config.sections import Config
 from daemon.node.host import saved_view
@@ -16,27 +17,39 @@ from daemon.node.host.view import HostView
 from daemon.node.identity.identity import KEY_FILE, Identity, IdentityBroken
 from daemon.node.identity.keys import load_private_key
 from daemon.node.identity.repair import keep_copy, load_repaired
+from daemon.server.local.state_disk import StateDisk
 from daemon.server.machine import Machine
 from proto.objects_pb2 import NODE_ROLE_VOTER, Node
 from proto.process import damaged
 from proto.rules.host_names import node_name_from_hostname
+from spec.pages import Page
 
 logger = logging.getLogger(__name__)
 
 
 class LostIdentity:
-    """Detects a lost identity. `damage` says why the one on disk is unusable, and is empty if it is fine or absent."""
+    """Detects a lost identity. `damage` says why the one on disk is unusable, and is empty if it is fine or absent.
+
+    `elsewhere` is set while the state is known to be on a disk or in a folder that the host is not using.
+    """
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.damage = ""
+        self.elsewhere = ""
+        self.disk = StateDisk(config.host, machine.versions().folder, machine.system.machine_id)
         self._config = config
         self._machine = machine
         self._state_folder = config.host.state_folder
         self._has_saved_damaged_identity = False
 
+    def check_disk(self) -> str:
+        """Updates `elsewhere`, and returns it."""
+        self.elsewhere = self.disk.why_elsewhere(has_identity=os.path.lexists(self._config.identity_folder / KEY_FILE))
+        return self.elsewhere
+
     def load(self) -> Identity | None:
         try:
-            identity = load_repaired(self._config.identity_folder)
+            identity = None if self.check_disk() else load_repaired(self._config.identity_folder)
         except IdentityBroken as error:
             identity = None
             self.damage = str(error)
@@ -47,18 +60,27 @@ class LostIdentity:
     def is_lost(self) -> bool:
         """Returns whether this host, which is running in no cluster, has lost its identity.
 
-        A saved view shows that it was a member, because a host that leaves its cluster deletes the view.
+        A saved view or a record of its disk shows that it was a member, because a host that leaves deletes both.
         """
-        return bool(self.damage) or (self._state_folder / saved_view.SNAPSHOT_FILE).exists()
+        return bool(self.damage) or self._has_view() or self.disk.record() is not None
 
     def problem(self) -> str:
         """Returns the cause and how to recover, or "" unless `is_lost`."""
         return with_advice(self.cause(), self.advice()) if self.is_lost() else ""
 
     def cause(self) -> str:
-        return self.damage or f"its identity is missing from {self._config.identity_folder}"
+        if self.elsewhere or self.damage:
+            return self.elsewhere or self.damage
+        if not self._has_view() and (record := self.disk.record()) is not None:
+            return (
+                f"it is {record.node_name} of the cluster {record.cluster_name}, but {self._state_folder} has no state"
+            )
+        return f"its identity is missing from {self._config.identity_folder}"
 
     def advice(self) -> str:
+        if self.elsewhere or not (self.damage or self._has_view()):
+            moved = "" if self.elsewhere else "if you have moved it, set state_folder in [host] and restart fairwayd; "
+            return f"{moved}if the state is lost for good, see {Page.DISK_MOVE}"
         local_node, other_nodes = self._nodes()
         addresses = [other.public_address or other.address for other in other_nodes if other.role == NODE_ROLE_VOTER]
         was_alone = local_node is not None and local_node.role == NODE_ROLE_VOTER and not addresses
@@ -68,6 +90,8 @@ class LostIdentity:
         """Returns the best guess at this host's former node name."""
         if (local_node := self._nodes()[0]) is not None:
             return local_node.meta.name
+        if (record := self.disk.record()) is not None:
+            return record.node_name
         return self._config.host.name or node_name_from_hostname(self._machine.system.hostname())
 
     def prepare_replacement(self) -> None:
@@ -96,11 +120,15 @@ class LostIdentity:
         """Sets aside the identity and the state, which makes this a new host. Raises OSError."""
         self.set_state_aside()
         damaged.set_aside(self._config.identity_folder)
+        self.disk.forget()
         self.forget()
 
     def forget(self) -> None:
-        self.damage = ""
+        self.damage = self.elsewhere = ""
         self._has_saved_damaged_identity = False
+
+    def _has_view(self) -> bool:
+        return (self._state_folder / saved_view.SNAPSHOT_FILE).exists()
 
     def _nodes(self) -> tuple[Node | None, list[Node]]:
         """Returns this host's node and the other nodes, from the saved view."""

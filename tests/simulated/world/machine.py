@@ -23,7 +23,14 @@ from raft.member import Member, Peer, RaftSettings
 from tests.simulated.world.containerd.runtime import SimulatedRuntime
 from tests.simulated.world.discovery import SimulatedDiscovery
 from tests.simulated.world.disks.meter import FakeDiskMeter
-from tests.simulated.world.disks.parts import FakeHolds, FakeLocalVolumes, FakeMemoryFiles, FakePools, FakeRenewalThread
+from tests.simulated.world.disks.parts import (
+    FakeHolds,
+    FakeLocalVolumes,
+    FakeMemoryFiles,
+    FakeMountGuard,
+    FakePools,
+    FakeRenewalThread,
+)
 from tests.simulated.world.kernel.floating import SimulatedFloatingAddresses
 from tests.simulated.world.kernel.network import SimulatedNetwork
 from tests.simulated.world.kernel.programs import SimulatedPrograms
@@ -92,6 +99,9 @@ class SimulatedMachine:
 
     def disks(self, holds: FakeHolds, reports: Reports) -> FakePools:
         return FakePools(self._host.disks, holds, reports)
+
+    def mount_guard(self, disks: FakePools, _groups: object) -> FakeMountGuard:
+        return FakeMountGuard(disks, self._host.disks.mounts_folder)
 
     def disk_meter(self, _groups: object) -> FakeDiskMeter:
         self._process.at_exit(self._host.disk_meter.ballasts.clear)

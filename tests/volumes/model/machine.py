@@ -29,6 +29,9 @@ from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.importing import VolumeImports
 from daemon.agent.volumes.lease_renewal import RenewalThread
 from daemon.agent.volumes.leases import LeasePlan
+from daemon.agent.volumes.mount_guard import GuardFolders, MountGuard
+from daemon.agent.volumes.mount_watch import MountWatch
+from daemon.agent.volumes.pool_move import PoolMove
 from daemon.agent.volumes.primary import Primary
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeRemover
@@ -53,6 +56,7 @@ from storage.holds import Holds
 from storage.trash import pool_note
 from storage.unused import unknown_folders
 from storage.volumes import LocalVolumes
+from tests.volumes.model.containers import Containers
 
 DISK_BYTES = 64 << 30  # sparse
 DEVICE_BYTES = 1 << 20
@@ -118,11 +122,7 @@ class Machine:
         _run("truncate", "--size", DEVICE_BYTES, folder / "raw.img")
         device = Path(_run("losetup", "--find", "--show", folder / "raw.img"))
         stack.callback(_run, "losetup", "--detach", device)
-        self._config = Config(
-            host=HostConfig(state_folder=folder),
-            logs=LogsConfig(folder=folder / "logs"),
-            storage=StorageConfig(volumes_folder=self.pool, pools=(PoolConfig("raw", device),)),
-        )
+        self._device, self.containers = device, Containers()
         self.open: dict[str, Path] = {}  # by task id: the data of tasks that run
         self.boot_count = 0
         self._stopping = threading.Lock()
@@ -131,11 +131,16 @@ class Machine:
         self._moments_left, self._commits_journal = 0, False
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED) -> None:
-        """From a boot until `cut`."""
+        """From a boot until `cut` or `stop_daemon`."""
+        self._config = Config(
+            host=HostConfig(state_folder=self._folder),
+            logs=LogsConfig(folder=self._folder / "logs"),
+            storage=StorageConfig(volumes_folder=self.pool, pools=(PoolConfig("raw", self._device),)),
+        )
         self.view, self.reports, self._changed = HostView(), Reports(), Signal()
         self._tasks: dict[str, trio.CancelScope] = {}
         self._done: set[str] = set()
-        self._stopped, self.open = trio.Event(), {}
+        self._stopped, self._interrupted = trio.Event(), set()
         self.reports.description(
             objects.NodeDescription(architecture="amd64", memory_bytes=1 << 34, feature_level=FEATURE_LEVEL)
         )
@@ -143,7 +148,9 @@ class Machine:
         holds.save()
         peers = SimpleNamespace(channel=lambda node_id, *_: (self.node_id, node_id))
         disks = Disks(self._config, holds, self.reports)
-        host = VolumeHost(self.node_id, self.view, self.reports, peers, disks, holds, self._tasks.__contains__)
+        guard = MountGuard(disks, self.containers, GuardFolders(self._run, self._folder, self._folder))
+        guard.stop_task = self._interrupt
+        host = VolumeHost(self.node_id, self.view, self.reports, peers, disks, holds, guard, self._has_task)
         host.promises, host.statvfs = Promises(-math.inf), self._statvfs
         self._host, self._token = host, trio.lowlevel.current_trio_token()
         self.boot_count, self.booted_unix_ms = self.boot_count + 1, clock.unix_ms()
@@ -162,12 +169,51 @@ class Machine:
         self._followers = keeper.changed, self._data_guard.changed, remover.changed, trash.changed, self._changed.set
         try:
             async with trio.open_nursery() as self.nursery:
-                for loop in (keeper.run, self._data_guard.run, remover.run, trash.run, mark_age):
+                for loop in (keeper.run, self._data_guard.run, remover.run, trash.run, mark_age, MountWatch(host).run):
                     self.nursery.start_soon(loop)
                 self.on = True
                 task_status.started()
         finally:
             self._stopped.set()
+
+    async def stop_daemon(self, killed: bool = False) -> None:
+        """Its tasks run on."""
+        self.on = False
+        self.nursery.cancel_scope.cancel()
+        await self._stopped.wait()
+        if not killed:
+            await self._host.mounts.protect_all()
+
+    async def move_pool(self, folder: Path) -> None:
+        move = PoolMove(self._host, folder)
+        move.check()
+        async with move.copied(lambda _: trio.lowlevel.checkpoint()):
+            self.pool = folder
+
+    def stray_tasks(self) -> list[str]:
+        """Returns the tasks whose data, or whose image, are not what the path of their volume leads to."""
+        images = _run("losetup", "--list", "--noheadings", "--raw", "--output=NAME,BACK-INO").splitlines()
+        inodes = dict(line.partition(" ")[::2] for line in images)
+        strays = []
+        for task_id, data in self.open.items():
+            if not data.is_relative_to(self._run):
+                seen, own = self.containers.seen_by(task_id), self.pool / data.parent.name / "data"
+                strays += [task_id] * (data.name == "data" and not (own.exists() and own.samefile(seen)))
+            elif (image := self.pool / (volume_id := data.relative_to(self._run).parts[0]) / "image").exists():
+                device = _run("findmnt", "--noheadings", "--nofsroot", "--output=SOURCE", self._run / volume_id)
+                strays += [task_id] * (inodes[device] != str(image.stat().st_ino))
+        return strays
+
+    def flush(self) -> None:
+        disk.flush(self._disk)
+
+    def _has_task(self, task_id: str) -> bool:
+        return task_id in self._tasks or task_id in self.open
+
+    def _interrupt(self, task_id: str, _reason: str) -> None:
+        if task_id in self.open and task_id in self._tasks:
+            self._interrupted.add(task_id)
+            self._tasks[task_id].cancel()
 
     def _statvfs(self, path: Path) -> os.statvfs_result:
         status = os.statvfs(path)
@@ -200,21 +246,27 @@ class Machine:
             running = state == objects.TASK_STATE_RUNNING
             status = objects.TaskStatus(state=state, message=message, ready=running, started_unix_ms=int(running))
             status.keeps_data = has_run and not named_volumes(task.spec)
+            status.end_unseen = task_id in self._interrupted
             self.reports.task(task_id, status, gone, 0)
 
         state, message = objects.TASK_STATE_EXITED, "stopped"
         with self._tasks[task_id]:
             try:
-                if ended(task) or not alive(task) or has_run:
+                if ended(task) or not alive(task) or (has_run and task_id not in self.open):
                     raise StorageFailure("its container is gone")
-                self.open[task_id] = await self._mount(task, partial(tell, objects.TASK_STATE_PREPARING))
+                if task_id not in self.open:
+                    data = await self._mount(task, partial(tell, objects.TASK_STATE_PREPARING))
+                    self.containers.start(task_id, data)
+                    self.open[task_id] = data
                 has_run = True
                 tell(objects.TASK_STATE_RUNNING)
                 await trio.sleep_forever()
             except (StorageFailure, OSError) as error:
                 state, message = objects.TASK_STATE_FAILED, str(error)
         self.open.pop(task_id, None)
+        self.containers.end(task_id)
         with contextlib.suppress(OSError):
+            await self._host.mounts.release(task_id)
             await self._anonymous.close(task)
         del self._tasks[task_id]
         self._done.add(task_id)
@@ -223,6 +275,7 @@ class Machine:
     async def _mount(self, task: objects.Task, waits) -> Path:
         """Prepares the task's only volume as for a container."""
         ids, opened = volume_ids(task, self.view), {}
+        await self._host.mounts.wait_unmoved(waits)
         for name, volume_id in ids.items():
             volume = await self._data_guard.open(task.meta.id, self.view.volume(volume_id), waits)
             if volume.is_device:
@@ -233,9 +286,12 @@ class Machine:
         if project := container.environment.get(PROJECT_VARIABLE):
             need, files = dataclasses.replace(need, digest=project), {project: Path(project)}
         anonymous_ids = await self._anonymous.open(task, anonymous_targets(container.mounts, declared))
+        for volume in filter(None, map(self.view.volume, anonymous_ids.values())):
+            await self._data_guard.open(task.meta.id, volume, waits)
         (mount,) = await self._plain.prepare(
             task.meta.id, task.app, [need], ids, files=files, anonymous_ids=anonymous_ids, opened=opened
         )
+        await self._host.mounts.note(task.meta.id, [mount], map(self.view.volume, ids.values()))
         return mount.source
 
     def finish(self, task_id: str) -> None:
@@ -315,6 +371,7 @@ class Machine:
         return [row[1] for row in rows if row[1].startswith(f"{self._run}/") and file_system in ("", row[2])]
 
     def _unmount_volumes(self) -> None:
+        self.containers.end_all()
         if own := self._mounts():
             _run("umount", "--lazy", *own)
         shutil.rmtree(self._run, ignore_errors=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from daemon.leader.reports.conditions import CLOSED_PROBE_PORT, FAILING_PATH_KINDS, PATH_KINDS
 from daemon.monitoring.health.cluster_facts import Answer, ClusterFacts
 from daemon.monitoring.health.context import HealthContext
-from daemon.monitoring.health.findings import Check, note, warning
+from daemon.monitoring.health.findings import Check, error, note, warning
 from daemon.monitoring.health.problems import Problem, from_symptom
 from daemon.monitoring.health.topics.machine import REPORTED_PROBLEMS
 from daemon.node.host import conditions
@@ -19,6 +19,7 @@ from daemon.node.host.conditions import (
     BLOCKING,
     CPU,
     FAILING_ROUTES,
+    MOUNTS,
     PROXY,
     PROXY_MEMORY,
     REBOOT_NEEDED,
@@ -40,7 +41,7 @@ CONDITIONS = Check("conditions", why_no_problem="`condition_problems` raises a p
 # For this long, the alert about a task that was stopped for filling a disk suppresses the alerts about that disk.
 DISK_STOP_SUPPRESS_MS_MAX = 3_600_000
 
-_UNHEALTHY = {*BLOCKING, PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
+_UNHEALTHY = {*BLOCKING, PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER, MOUNTS}
 _UNHEALTHY -= {UNREACHABLE}  # that condition raises the alert path-failing instead
 # The page of the manual for each kind of condition.
 _PAGES = {
@@ -52,6 +53,7 @@ _PAGES = {
     FAILING_ROUTES: Page.INGRESS,
     REBOOT_NEEDED: Page.MAINTENANCE,
     SECURITY_UPDATES: Page.MAINTENANCE,
+    MOUNTS: Page.DISK_MOVE,
     DISK_USE: Page.OPERATIONS,
     **dict.fromkeys(BLOCKING, Page.OPERATIONS),
 }
@@ -73,7 +75,7 @@ def condition_findings(facts: ClusterFacts) -> Iterator[Finding]:
             build_finding = (
                 note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES, CLOSED_PROBE_PORT) else warning
             )
-            finding = build_finding(
+            finding = (error if condition.kind == MOUNTS else build_finding)(
                 CONDITIONS,
                 f"{condition.kind}: {condition.message} (since {seconds} s)",
                 f"`fairway network trace {node.meta.name} {facts.host_names.get(condition.node_id, 'HOST')}`"
@@ -95,7 +97,7 @@ def condition_problems(node: objects.Node, context: HealthContext) -> Iterator[P
             node,
             "; ".join(f"{condition.kind}: {condition.message}" for condition in faults),
             BLOCKING.get(faults[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
-            critical=any(condition.kind in conditions.EVICTING for condition in faults),
+            critical=any(condition.kind in (*conditions.EVICTING, MOUNTS) for condition in faults),
             excused=is_uncertain or (only_disk and filled_by_task),
             causes=[(node.meta.id, names.DISK_FILLING)] if only_disk else [],
             node=name,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 from collections.abc import Callable
 from functools import partial
@@ -13,6 +14,7 @@ import trio
 from daemon.agent.reports import Reports
 from daemon.agent.volumes.disks import Disks
 from daemon.agent.volumes.importing import Receive
+from daemon.agent.volumes.mount_guard import GuardFolders, MountGuard
 from proto.formats.tar_in import Unpacking
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import HostStorage, Pool
@@ -89,6 +91,31 @@ class FakePools(Disks):
 
     def _image_support(self) -> HostStorage:
         return HostStorage(file_systems=IMAGE_BYTES_MIN)
+
+
+class FakeMountGuard(MountGuard):
+    """Records nothing: a simulated container has no mounts that could outlast their path."""
+
+    def __init__(self, disks: Disks, folder: Path) -> None:
+        super().__init__(disks, None, GuardFolders(folder, folder, folder))
+
+    async def note(self, *_: object) -> None:
+        pass
+
+    async def adopt(self, *_: object) -> None:
+        pass
+
+    async def settle(self, *_: object, **__: object) -> None:
+        pass
+
+    async def protect_all(self) -> None:
+        pass
+
+    async def is_state_replaced(self) -> bool:
+        return False
+
+    def unchanged(self, folder: Path) -> contextlib.nullcontext[None]:
+        return contextlib.nullcontext()
 
 
 class FakeRenewalThread:

@@ -1,0 +1,191 @@
+"""PostgreSQL keeps every commit while its host's volumes and state go to another disk, in whatever way."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.cluster import run_in_task
+from tests.volumes import database_images
+from tests.volumes.disk_lab import HOST, STATE, VOLUMES, DiskLab, disk_lab
+from tests.volumes.ledger import Client, Ledger
+
+pytestmark = pytest.mark.lab
+
+WRITE_PAUSE_SECONDS = 0.005
+COMMITS_BETWEEN_STEPS = 100
+DB = "shop/db"
+APP = """
+name: shop
+services:
+  db:
+    image: postgres:15
+    command:
+      - sh
+      - -ec
+      - |
+        if [ ! -e $$PGDATA ]; then
+          initdb --data-checksums --auth=trust
+          echo 'host all all all trust' >>$$PGDATA/pg_hba.conf
+        fi
+        exec postgres -h '*' -k /tmp
+    stop_signal: SIGINT
+    ports: ["5432:5432"]
+    volumes: [{mount}]
+volumes:
+  data: {volume}
+"""
+LOCAL = {"mount": '"data:/data"', "volume": "{}"}
+IMAGE = {"mount": '"data:/data"', "volume": '{driver: image, x-fairway: {size: 300m, owner: "999:999"}}'}
+ANONYMOUS = {"mount": "/data", "volume": "{}"}
+
+
+class Shop:
+    """The database, and a client that commits all the time."""
+
+    def __init__(self, site: DiskLab, ledger: Ledger) -> None:
+        self.site = site
+        self._ledger = ledger
+
+    def commit_more(self) -> None:
+        count = len(self._ledger.commits) + COMMITS_BETWEEN_STEPS
+        self.site.wait(lambda: len(self._ledger.commits) >= count, "the client commits")
+
+    def assert_nothing_lost(self) -> None:
+        """Also after a power cut, which ends whatever lives only in a mount or an open file."""
+        self.commit_more()
+        self.site.lab.reboot(HOST)
+        self.commit_more()
+        assert len(self._ledger.lost()) == 0
+
+    def assert_runs_on(self, folder: Path) -> None:
+        data = run_in_task(self.site, DB, "cat", "/proc/self/mountinfo")
+        device = folder.stat().st_dev
+        assert any(f" 7:{device & 0xFF} " in line and " /data " in line for line in data.splitlines()), data
+
+
+@contextlib.contextmanager
+def shop_under_writes(folder: Path, storage: dict[str, str]) -> Iterator[Shop]:
+    with disk_lab(folder) as site:
+        root = database_images.postgres_root()
+        database_images.load(site, "postgres:15", root)
+        client = Client(site, root)
+        site.deploy(APP.format(**storage))
+        site.wait(lambda: client.query("select 1") == "1", "PostgreSQL answers")
+        ledger = Ledger(client, WRITE_PAUSE_SECONDS)
+        with ledger.writing():
+            shop = Shop(site, ledger)
+            shop.commit_more()
+            yield shop
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Iterator[Shop]:
+    with shop_under_writes(tmp_path, LOCAL) as made:
+        yield made
+
+
+def test_a_move_of_the_state_with_mv_loses_no_commit(shop: Shop) -> None:
+    site = shop.site
+    task_id = site.task_id(DB)
+    with site.daemon_stopped():
+        site.shell(f"mv {STATE} {site.new_disk}/fairway", check=False)
+        site.set_folder("host", "state_folder", site.new_disk / "fairway")
+        shop.commit_more()
+    site.wait_replaced(DB, task_id)
+    shop.assert_runs_on(site.new_disk)
+    site.wait(lambda: "diverged" in site.fairway("trash", "ls").stdout, "the copy of mv is in the trash")
+    site.shell(f"rm -r {VOLUMES}")
+    shop.assert_nothing_lost()
+
+
+@pytest.mark.release(seconds=40)
+@pytest.mark.parametrize("storage", [LOCAL, IMAGE], ids=["local", "image"])
+def test_a_move_by_the_guide_loses_no_commit(tmp_path: Path, storage: dict[str, str]) -> None:
+    with shop_under_writes(tmp_path, storage) as shop:
+        site = shop.site
+        volumes = site.new_disk / "volumes"
+        assert "shop/db.1" in site.fairway("host", "move-volumes", str(volumes), "--dry-run").stdout
+        assert not volumes.exists()
+        assert "not empty" in site.refused("host", "move-volumes", str(site.folder))
+        moved = json.loads(site.shell(f"fairway host move-volumes {volumes} -o json").stdout)
+        assert (moved["old_folder"], moved["switched"]) == (VOLUMES, True)
+        shop.commit_more()
+        site.shell(f"rm -r {VOLUMES}")
+        task_id = site.task_id(DB)
+        with site.daemon_stopped():
+            site.shell(f"cp -a {STATE} {site.new_disk}/state")
+            site.set_folder("host", "state_folder", site.new_disk / "state")
+        site.wait_steady()
+        site.shell(f"rm -r {STATE}/*")
+        assert site.task_id(DB) == task_id
+        assert site.json("trash", "ls") == []
+        shop.assert_nothing_lost()
+
+
+@pytest.mark.release(seconds=30)
+@pytest.mark.parametrize("storage", [IMAGE, ANONYMOUS], ids=["image", "anonymous"])
+def test_a_copy_with_a_link_in_place_of_the_volumes_loses_no_commit(tmp_path: Path, storage: dict[str, str]) -> None:
+    with shop_under_writes(tmp_path, storage) as shop:
+        site = shop.site
+        task_id = site.task_id(DB)
+        with site.daemon_stopped():
+            site.shell(f"cp -a {VOLUMES} {site.new_disk}; mv {VOLUMES} {VOLUMES}.old")
+            site.shell(f"ln -s {site.new_disk}/volumes {VOLUMES}; sync")
+            shop.commit_more()
+            assert site.shell(f"rm -r {VOLUMES}.old", check=False).returncode
+            shop.commit_more()
+        site.wait_replaced(DB, task_id)
+        shop.commit_more()
+        site.shell(f"rm -r {VOLUMES}.old")
+        shop.assert_nothing_lost()
+
+
+@pytest.mark.release(seconds=30)
+def test_a_reboot_into_an_old_copy_loses_no_commit(shop: Shop) -> None:
+    site = shop.site
+    site.shell(f"cp -a {VOLUMES} {site.new_disk}")
+    site.set_folder("storage", "volumes_folder", site.new_disk / "volumes")
+    shop.assert_nothing_lost()
+    shop.assert_runs_on(site.new_disk)
+
+
+@pytest.mark.release(seconds=30)
+@pytest.mark.parametrize("storage", [LOCAL, IMAGE], ids=["local", "image"])
+@pytest.mark.parametrize("is_killed", [False, True], ids=["running", "killed"])
+def test_a_move_that_deletes_the_files_in_use_loses_no_commit(
+    tmp_path: Path, storage: dict[str, str], is_killed: bool
+) -> None:
+    with shop_under_writes(tmp_path, storage) as shop:
+        site = shop.site
+        task_id = site.task_id(DB)
+        with site.daemon_stopped(signal.SIGKILL) if is_killed else contextlib.nullcontext():
+            site.shell(f"mv {VOLUMES} {site.new_disk}; ln -s {site.new_disk}/volumes {VOLUMES}; sync")
+            if is_killed:
+                shop.commit_more()
+        site.wait_replaced(DB, task_id)
+        shop.assert_nothing_lost()
+
+
+@pytest.mark.release(seconds=35)
+def test_a_disk_over_the_state_loses_no_commit_and_is_missed_at_boot(shop: Shop) -> None:
+    site = shop.site
+    mount = f"mount --bind {site.new_disk} {STATE}"
+    task_id = site.task_id(DB)
+    with site.daemon_stopped():
+        site.shell(f"cp -a {STATE}/. {site.new_disk}; {mount}")
+        shop.commit_more()
+    site.wait_replaced(DB, task_id)
+    shop.assert_runs_on(site.new_disk)
+    shop.commit_more()
+    site.lab.reboot(HOST)  # which forgets the mount, so that the old state shows
+    site.wait(lambda: site.local_status(HOST)["identity_lost"], "the host stays out")
+    assert "an old copy of its state" in site.fairway("status").stdout
+    site.shell(mount)
+    shop.commit_more()
+    assert not shop._ledger.lost()
