@@ -17,6 +17,7 @@ from proto.storage_pb2 import Storage
 from storage.mounting import run
 from tests.daemon.plans import run_plan
 from tests.volumes.model.app_commands import STORAGES
+from tests.volumes.model.disk_moves import DAEMON_STATES, SWITCHES
 from tests.volumes.model.tour import run_steps
 from tests.volumes.model.user import new_user
 
@@ -233,3 +234,24 @@ def test_a_power_cut_at_every_moment(tmp_path, storage, command, leader_fails_to
                 return
 
     with_user(sweep)(tmp_path)
+
+
+async def deployed_on_all_hosts(user):
+    """Leaves tasks on a plain folder, an image, an image with a copy, and anonymous volumes."""
+    for app, storage in zip("abc", ("plain", "ext4", "btrfs with a copy"), strict=True):
+        await deployed(user, app, storage)
+    await user.deploy("d", storage="anonymous", replicas=3)
+    await user.check()
+
+
+@with_user
+async def test_moved_disks_lose_nothing(user, cluster):
+    await deployed_on_all_hosts(user)
+    for number, switch in enumerate(SWITCHES * 2):
+        await user.play("copy_volumes", switch, DAEMON_STATES[(number + 1) % 3], number >= len(SWITCHES))
+    for daemon in DAEMON_STATES:
+        await user.play("move_volumes_away", daemon)
+        await user.play("move_volumes")
+    await user.play("lose_disk")
+    await user.play("down", "c", True)
+    await user.play("cover_volumes")

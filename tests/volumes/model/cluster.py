@@ -322,7 +322,7 @@ class VolumeCluster(ClusterModel):
         """It says why, and only an operator can help."""
         volume, said = self.volume_of(task), task.status.message
         missing = volume is not None and volume.HasField("search") and f"volume why {full_name(volume)}" in said
-        return missing or "no device with room left" in said
+        return missing or "--renew-anon-volumes" in said or "no device with room left" in said
 
     def _why_busy(self, volume: objects.Volume, up: set[str]) -> str:
         everyone = len(up) == len(self.machines)

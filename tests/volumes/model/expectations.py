@@ -31,7 +31,7 @@ DEVICE_TEXT_BYTES = 1 << 18
 File = tuple[str, str]  # name and content
 
 
-def _read(data: Path) -> Files:
+def read_files(data: Path) -> Files:
     if data.is_block_device():
         with data.open("rb") as device:
             return json.loads(device.read(DEVICE_TEXT_BYTES).partition(b"\0")[0] or "{}")
@@ -98,7 +98,7 @@ class Expectations:
             volume = cluster.volume_of(task)
             volume_id = volume.meta.id
             if volume.storage.driver != BLOCK or self.files[volume_id]:  # a new one has what was on the device
-                assert _read(data) == self.files[volume_id], f"{task.app}/{task.meta.name} on {full_name(volume)}"
+                assert read_files(data) == self.files[volume_id], f"{task.app}/{task.meta.name} on {full_name(volume)}"
             if write:
                 self.acknowledge(volume, self.files[volume_id] | (new := self._new_file()))
                 write_file(data, self.files[volume_id], *new)

@@ -33,6 +33,8 @@ TOUR = (
     ("deploy_new", "c", "memory"),
     ("purge", "c/data"),
     ("deploy_new", "d", "declared by the image"),
+    ("copy_volumes",),
+    ("move_volumes_away",),
     ("leave_unused",),
     ("down_and_undo", "d"),
     ("run_job",),

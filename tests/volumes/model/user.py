@@ -23,9 +23,10 @@ from spec.volumes.trash import (
     in_trash,
     is_named,
 )
-from tests.volumes.model.app_commands import ANONYMOUS_APP, STORAGES
+from tests.volumes.model.app_commands import STORAGES
 from tests.volumes.model.cluster import VolumeCluster, volume_cluster
-from tests.volumes.model.data_commands import DataCommands, is_movable
+from tests.volumes.model.data_commands import is_movable
+from tests.volumes.model.disk_moves import DiskMoves
 from tests.volumes.model.machine import Machine
 from tests.volumes.model.ways import Way
 
@@ -70,11 +71,16 @@ WEIGHTS = {
     "fail_over": 3,
     "put_disk_back": 1,
     "purge": 1,
+    "copy_volumes": 2,
+    "move_volumes_away": 1,
+    "move_volumes": 1,
+    "cover_volumes": 1,
 }
 FAULTS = ("restore_cluster", "lose_disk", "lose_folder", "power_cut", "fail_over", "put_disk_back", "purge")
+FAULTS += ("copy_volumes", "move_volumes_away", "move_volumes", "cover_volumes")
 
 
-class User(DataCommands):
+class User(DiskMoves):
     def __init__(self, cluster: VolumeCluster, seed: int, folder: Path) -> None:
         super().__init__(cluster, seed, folder)
         self._backup = cluster.backup(), {}
@@ -183,8 +189,7 @@ class User(DataCommands):
         await cluster.boot(machine)
 
     async def lose_disk(self) -> None:
-        async with self._stopped(ANONYMOUS_APP):  # its tasks would not wait for the disk, but start empty
-            await self.boot_without_disk(self.random.choice(self.cluster.up))
+        await self.boot_without_disk(self.random.choice(self.cluster.up))
 
     async def boot_without_disk(self, machine: Machine) -> None:
         cluster = self.cluster
