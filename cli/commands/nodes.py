@@ -8,6 +8,7 @@ A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a vers
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from collections.abc import Sequence
 
@@ -218,11 +219,15 @@ def activate(options: argparse.Namespace) -> int:
 
 
 def rm(options: argparse.Namespace) -> int:
-    request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force)
+    request = control_pb2.RemoveNodeRequest(node=options.node, force=options.force, repeats=True)
     cluster = connect(options, all_tenants=True)
     operation = f"remove host {options.node}"
     with forgetting_host(cluster, operation, options.node):
-        reply = cluster.ask(operation).RemoveNode(request)
+        progress = ""
+        while (reply := cluster.ask(operation).RemoveNode(request)).unfinished:  # the call itself waits
+            if reply.unfinished != progress:
+                progress = reply.unfinished
+                print(f"Waiting: {progress}.", file=sys.stderr, flush=True)
     return output.print_result(options, reply, reply.message or f"Removed {options.node}.")
 
 

@@ -54,6 +54,11 @@ def entries_of_app(store: Store, tenant: str, app: str) -> list[Entry]:
     return sorted(restorable_entries, key=lambda entry: (-entry.since_unix_ms, entry.id))
 
 
+def label_of(entry: Entry) -> str:
+    """Names an entry so that nobody takes it for the volume that has its name now."""
+    return f"{entry.id} ({entry.origin}, {entry.terms.reason})"
+
+
 def removal_of(app: App) -> str:
     """Returns the trash id for the data that the app's current deploy, or its removal, discards."""
     return removal_id(f"{app.meta.id}/{app.generation}")

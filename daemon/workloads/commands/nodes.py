@@ -26,6 +26,7 @@ from daemon.state.routes import routed_services, serves_ingress
 from daemon.state.task_steps import mark_lost
 from daemon.state.tasks import ended, kept
 from daemon.state.tenants import name_in_cluster
+from daemon.state.trash import label_of
 from daemon.state.volume_group import Group
 from daemon.state.voters import few_voters
 from daemon.workloads.commands.permissions import without_permissions_on
@@ -37,7 +38,7 @@ from proto.rules.paths import public_endpoint, zone_of
 from raft.store import Store
 from spec.formatting import names_text, plural
 from spec.pages import Page
-from spec.volumes.trash import in_trash, is_evictable, is_named, whole_entry
+from spec.volumes.trash import entries_of, in_trash, is_evictable, is_named, whole_entry
 
 REASON_CHARACTERS_MAX = 300
 
@@ -190,10 +191,9 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
             f" The old data that a failover had set aside there are given up: {_volumes_text(set_aside_volumes)}."
         )
         message += " No task uses those."
-    if names := sorted(
-        {whole_entry(volume).origin for volume in abandoned_volumes if not (volume.removing or volume.anonymous.blank)}
-    ):
-        message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
+    message += _abandoned_text(
+        [volume for volume in abandoned_volumes if not (volume.removing or volume.anonymous.blank)]
+    )
     if images:
         message += f" It had the only copy of {_images_text(images)}, which you must build, pull or deploy again."
     routes = (route for service in routed_services(store) for route in service.spec.http.routes)
@@ -203,6 +203,20 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if removal_ends_redundancy(store, node):
         message += f" With fewer than three voters, {NOT_REDUNDANT}. To mend that, {add_voter_advice(nodes.values())}."
     return message
+
+
+def _abandoned_text(volumes: list[objects.Volume]) -> str:
+    """Returns the sentences about a removed host's anonymous volumes and trash."""
+    text = ""
+    if names := sorted(whole_entry(volume).origin for volume in volumes if not in_trash(volume)):
+        text += f" Its anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
+    entries = (entry for volume in volumes if in_trash(volume) for entry in entries_of(volume))
+    if names := sorted(label_of(entry) for entry in entries if not entry.is_being_deleted):
+        text += (
+            " These entries of the trash stay on its disks, and can no longer be restored unless it joins again: "
+            f"{names_text(names, 'entries', 10)}."
+        )
+    return text
 
 
 def _with_wait_for_restore(volume: objects.Volume) -> objects.Volume:

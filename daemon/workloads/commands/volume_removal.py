@@ -11,8 +11,7 @@ from daemon.state.trash import mark_removed, settings_of
 from daemon.state.volume_group import users_of
 from daemon.state.volume_release import is_scaled_away
 from daemon.state.volumes import check_unused
-from daemon.workloads.deploy.networks import new_meta
-from proto.objects_pb2 import Service, Task, Volume
+from proto.objects_pb2 import Meta, Service, Task, Volume
 from spec.volumes.storage import full_name
 from spec.volumes.trash import in_trash, removal_id
 
@@ -48,8 +47,9 @@ def _check_has_no_task(draft: Draft, service: Service, volume: Volume) -> None:
 
 def _replace_with_empty(draft: Draft, volume: Volume) -> None:
     """Gives the volume's name and settings to a new one, so that its removal does not wait for its services."""
+    meta = volume.meta
     successor = Volume(
-        meta=new_meta(draft, volume.meta.tenant, volume.meta.name, volume.meta.labels),
+        meta=Meta(id=draft.new_id(), name=meta.name, tenant=meta.tenant, labels=meta.labels, format=1),
         app=volume.app,
         driver_options=volume.driver_options,
         storage=storage_of(volume),

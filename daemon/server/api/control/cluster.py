@@ -12,6 +12,7 @@ from daemon.leader.voters.controller import voters_changing
 from daemon.leader.writer import Author
 from daemon.monitoring.doctor.raft_status import hand_over
 from daemon.network.path_probes import blocked_paths, new_dials
+from daemon.node.effects import track_effects
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.identity import tokens
 from daemon.node.identity.certificates import load_certificate
@@ -37,6 +38,8 @@ from spec.formatting import names_text
 from spec.pages import Page
 
 DRAINED_S_MAX = 10.0
+EVACUATION_S_MAX = 8.0  # with the other waits, below the time limit of a call
+EVACUATION_POLL_S = 0.25
 VOTERS_WAIT_S_MAX = 3.0
 VOTERS_POLL_S = 0.1
 
@@ -56,6 +59,19 @@ async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
     with trio.move_on_after(DRAINED_S_MAX):
         while is_pending():
             await context.store.changed(context.store.revision)
+
+
+async def _evacuate_trash(context: VoterContext, node: objects.Node, actor: str | Author) -> int:
+    """Moves the host's trash to other hosts, and returns how many entries are left after a while. Raises Refused."""
+    from daemon.workloads.trash.evacuation import plan_evacuation  # it needs NumPy, which only a leader loads
+
+    deadline_s = trio.current_time() + EVACUATION_S_MAX
+    while True:
+        with track_effects():  # apart from the call's: the next leader can go on with these moves
+            left_count = await context.leading().writer.commit(lambda draft: plan_evacuation(draft, node), actor)
+        if not left_count or trio.current_time() > deadline_s:
+            return left_count
+        await trio.sleep(EVACUATION_POLL_S)
 
 
 async def remove_node(
@@ -79,6 +95,11 @@ async def remove_node(
         leading.voters.successor()  # raises if no host could lead instead, since draining would then not help
     # A dry run, so that a removal that will be refused does not transfer leadership first.
     plan_remove_node(Draft(context.store, clock.unix_ms(), new_id), request)
+    if not request.force and (left_count := await _evacuate_trash(context, node, actor)):
+        progress = f"the trash of {node.meta.name} is moving to other hosts ({left_count} to go)"
+        if not request.repeats:
+            raise Refused(f"{progress}; try again", Kind.NOT_POSSIBLE)
+        return control.RemoveNodeReply(unfinished=progress)
     if is_leader:
         await hand_over(context)
         raise NotLeading(f"{node.meta.name} led the cluster and has handed over; try again to remove it")
