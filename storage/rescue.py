@@ -12,41 +12,51 @@ import os
 import shutil
 import stat
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from proto.process import durable
 from storage import beneath
-from storage.places import Place
+from storage.places import Place, path_of
 
 _ORIGIN = "FAIRWAY.origin"
+_CLOSED = "FAIRWAY.closed"
 _BLOCK_BYTES = 1 << 20
+
+
+@dataclass(frozen=True)
+class DeletedFile:
+    name: str  # its path in the volume's folder
+    descriptor: int  # of the file, or of the loop device of an image
+    # Its task may have deleted it on purpose, so it only replaces a file that the copy has.
+    was_closed: bool = False
 
 
 def archive_name(volume_id: str) -> str:
     return f"rescued-{volume_id}.tar"
 
 
-def save(files: Mapping[str, int], origin: Place, archive: Path) -> None:
-    """Writes the open files, or the loop device of a deleted image, to an archive."""
-    sizes = {name: os.lseek(file, 0, os.SEEK_END) for name, file in files.items()}
-    if sum(sizes.values()) > shutil.disk_usage(archive.parent).free:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(archive))
+def save(files: Sequence[DeletedFile], origin: Place, archive: Path) -> None:
     with (
         durable.replacing(archive) as output,
         tarfile.open(fileobj=output, mode="w", pax_headers={_ORIGIN: origin.handle}) as packed,
     ):
-        for name, file in files.items():
-            info = os.fstat(file)
-            member = tarfile.TarInfo(name)
-            member.size = sizes[name]
-            member.mode = 0o600
-            if stat.S_ISREG(info.st_mode):
-                member.mode = stat.S_IMODE(info.st_mode)
-                member.uid, member.gid, member.mtime = info.st_uid, info.st_gid, info.st_mtime
-            with os.fdopen(file, "rb", closefd=False) as content:
+        for file in files:
+            with path_of(file.descriptor).open("rb") as content:
+                info = os.fstat(content.fileno())
+                member = tarfile.TarInfo(file.name)
+                member.size = content.seek(0, os.SEEK_END)
+                if member.size > shutil.disk_usage(archive.parent).free:
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(archive))
+                member.mode = 0o600
+                member.pax_headers = {_CLOSED: "1"} if file.was_closed else {}
+                if stat.S_ISREG(info.st_mode):
+                    member.mode = stat.S_IMODE(info.st_mode)
+                    member.uid, member.gid, member.mtime = info.st_uid, info.st_gid, info.st_mtime
+                else:  # a file system writes past the cache of its device
+                    os.posix_fadvise(content.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 content.seek(0)
-                os.posix_fadvise(file, 0, 0, os.POSIX_FADV_DONTNEED)  # a file system writes past its device's cache
                 packed.addfile(member, content)
 
 
@@ -67,15 +77,15 @@ def apply(archive: Path, folder: Path) -> None:
                 contextlib.suppress(FileNotFoundError, NotADirectoryError, IsADirectoryError),
                 beneath.opened_folder(top, folders) as parent,
             ):
-                if not _has_newer(parent, name, member):
+                if _is_needed(parent, name, member):
                     _write(packed, member, parent, name)
 
 
-def _has_newer(parent: int, name: bytes, member: tarfile.TarInfo) -> bool:
+def _is_needed(parent: int, name: bytes, member: tarfile.TarInfo) -> bool:
     """A task may have kept a file open that it had replaced before the copy was made. An image has no time."""
     with contextlib.suppress(FileNotFoundError):
-        return 0 < member.mtime < os.stat(name, dir_fd=parent, follow_symlinks=False).st_mtime
-    return False
+        return not 0 < member.mtime < os.stat(name, dir_fd=parent, follow_symlinks=False).st_mtime
+    return _CLOSED not in member.pax_headers
 
 
 def _write(packed: tarfile.TarFile, member: tarfile.TarInfo, parent: int, name: bytes) -> None:

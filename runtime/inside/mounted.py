@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 
 from runtime import cgroups
 from runtime.in_root import open_in_root
 
-DELETED_FILES_MAX = 10_000
 _DELETED = " (deleted)"
 
 
@@ -25,38 +24,39 @@ class ContainerMounts:
     def open_mount(self, container_id: str, target: str) -> int | None:
         """Returns a path descriptor of what is mounted at `target`, or None if the container does not run."""
         with contextlib.suppress(OSError):
-            root = os.open(f"/proc/{self._init_pid(container_id)}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            process_id = cgroups.init_pid(self._groups.of(container_id))
+            root = os.open(f"/proc/{process_id}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
                 return open_in_root(root, target, os.O_PATH)
             finally:
                 os.close(root)
         return None
 
-    def open_deleted(self, container_id: str, mount: int) -> dict[str, int]:
-        """Opens the deleted files of a mount that the container has open. The caller closes them.
+    def open_files(self, container_id: str, mount: int, seen: Container[int]) -> Iterator[tuple[str, int]]:
+        """Yields the regular files of a mount that the container has open, deleted or not, except the inodes `seen`.
 
-        Each is keyed by its path below the mount. Of several with one path, the last modified is taken.
+        Each comes with its path below the mount, and a path descriptor that the caller closes.
         """
-        own_link = Path(f"/proc/self/fd/{mount}")
-        top = Path(str(own_link.readlink()).removesuffix(_DELETED))
+        own_link = _link(mount)
+        top = _path(own_link)
         mount_id = _mount_id(own_link)
-        files: dict[str, int] = {}
+        device = own_link.stat().st_dev
         for link in (own_link, *self._descriptors(container_id)):
-            with contextlib.suppress(OSError, ValueError):  # it was closed meanwhile
-                if not _is_deleted_file(link.stat()) or _mount_id(link) != mount_id:
+            try:
+                if (info := link.stat()).st_dev != device or info.st_ino in seen or not stat.S_ISREG(info.st_mode):
                     continue
-                # The container may reuse its descriptor at any moment, so everything is checked again on our own.
-                pinned = Path(f"/proc/self/fd/{os.open(link, os.O_PATH | os.O_CLOEXEC)}")
-                try:
-                    name = str(Path(str(pinned.readlink()).removesuffix(_DELETED)).relative_to(top))
-                    if _is_deleted_file(info := pinned.stat()) and _mount_id(pinned) == mount_id:
-                        _keep_newest(files, name, pinned, info)
-                finally:
-                    os.close(int(pinned.name))
-        return files
-
-    def _init_pid(self, container_id: str) -> int:
-        return cgroups.init_pid(self._groups.of(container_id))
+                file = os.open(link, os.O_PATH | os.O_CLOEXEC)
+            except OSError:  # it was closed meanwhile
+                continue
+            name = None
+            # The container may reuse its descriptor at any moment, so only our own counts.
+            with contextlib.suppress(OSError, ValueError):
+                if stat.S_ISREG(os.fstat(file).st_mode) and _mount_id(_link(file)) == mount_id:
+                    name = str(_path(_link(file)).relative_to(top))
+            if name is None:
+                os.close(file)
+            else:
+                yield name, file
 
     def _descriptors(self, container_id: str) -> Iterator[Path]:
         for process_id in self.process_ids(container_id):
@@ -64,18 +64,14 @@ class ContainerMounts:
                 yield from Path(f"/proc/{process_id}/fd").iterdir()
 
 
-def _keep_newest(files: dict[str, int], name: str, file: Path, info: os.stat_result) -> None:
-    if name in files and os.fstat(files[name]).st_mtime_ns < info.st_mtime_ns:
-        os.close(files.pop(name))
-    if name not in files and len(files) < DELETED_FILES_MAX:
-        files[name] = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+def _link(file: int) -> Path:
+    return Path(f"/proc/self/fd/{file}")
 
 
-def _is_deleted_file(info: os.stat_result) -> bool:
-    return stat.S_ISREG(info.st_mode) and not info.st_nlink
+def _path(link: Path) -> Path:
+    return Path(str(link.readlink()).removesuffix(_DELETED))
 
 
 def _mount_id(link: Path) -> str:
-    """Takes a link in /proc/PID/fd."""
-    fields = (link.parent.with_name("fdinfo") / link.name).read_text().split()
+    fields = Path("/proc/self/fdinfo", link.name).read_text().split()
     return fields[fields.index("mnt_id:") + 1]

@@ -11,24 +11,24 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import posixpath
 import shutil
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import trio
 from trio.to_thread import run_sync
 
+from daemon.agent.volumes.held_files import HeldFiles
 from daemon.agent.volumes.mount_records import Use
 from daemon.agent.volumes.trash_notes import new_note
 from proto.storage_pb2 import FoundVolume, Trashed
-from runtime.inside.mounted import ContainerMounts
 from storage import erase, places, relocation, rescue
 from storage.errors import StorageFailure
 from storage.mounting import device_at
 from storage.relocation import MARKER, data_in
 from storage.replica import Missing, has_data
+from storage.rescue import DeletedFile
 from storage.trees import size_bytes
 
 logger = logging.getLogger(__name__)
@@ -47,24 +47,21 @@ class CatchUp:
     folder: Path
     mount_point: Path  # of its image, if it has one
     spare_folder: Path  # for rescued files, while the pool is gone too
-    containers: ContainerMounts
-    _held: dict[str, int] | None = None  # the deleted files, until they are saved
+    held: HeldFiles
+    may_have_lost: bool = False  # its folder was deleted, with whatever files the tasks had closed since the copy
+    _device: int | None = None  # the loop device of a deleted image, until that is saved
     _failure: tuple[float, str] = (0.0, "")  # until when the last costly attempt is not repeated, and its problem
 
     async def follow_use(self, use: Use, stop: Callable[[], Awaitable[None]]) -> None:
         """Makes the use needless. `stop` returns once the volume's tasks have ended and it is unmounted."""
         with contextlib.ExitStack() as stack:
-            mounts = [] if use.is_image else await run_sync(self._open_mounts, use, stack)
+            mounts = [] if use.is_image else await run_sync(lambda: [*self.held.mounts(use, stack)])
             paths = [places.path_of(mount) for _, _, mount in mounts]
             if (data := await run_sync(places.find_in_use, use.data, paths, stack)) is not None:
                 original = await run_sync(places.find_in_use, use.folder, paths, stack)
                 await self._follow_original(use, original, data, stop)
-            elif self._held is not None or await run_sync(places.can_be_found, use.data, paths):
-                if self._held is None:
-                    self._held = await run_sync(self._open_deleted, use, mounts)
-                stack.close()
-                await stop()
-                await run_sync(self._save_held, use)
+            elif await run_sync(places.can_be_found, use.data, paths):
+                await self._rescue(use, stop)
             else:
                 raise Displaced(
                     f"its tasks have written to a disk that is no longer mounted at {self.folder}; mount it there again"
@@ -160,37 +157,24 @@ class CatchUp:
     def _archives(self) -> list[Path]:
         return [folder / rescue.archive_name(self.folder.name) for folder in (self.folder.parent, self.spare_folder)]
 
-    def _open_mounts(self, use: Use, stack: contextlib.ExitStack) -> list[tuple[str, str, int]]:
-        """Returns the task, the path in the volume's folder and a descriptor of each mount."""
-        mounts = []
-        for task_id, paths in [*use.tasks.items()]:
-            for target, path in paths.items():
-                if (mount := self.containers.open_mount(task_id, target)) is not None:
-                    stack.callback(os.close, mount)
-                    if os.fstat(mount).st_dev == use.data.device:  # a sandboxed runtime hides its mounts
-                        mounts.append((task_id, path, mount))
-        return mounts
-
-    def _open_deleted(self, use: Use, mounts: Sequence[tuple[str, str, int]]) -> dict[str, int]:
-        """Nothing can be created in a deleted folder, so these files get all that the tasks write until they end."""
-        if use.is_image:
-            device = device_at(self.mount_point)
-            return {"image": os.open(device, os.O_RDONLY | os.O_CLOEXEC)} if device else {}
-        files: dict[str, int] = {}
-        for task_id, path, mount in mounts:
-            for name, file in self.containers.open_deleted(task_id, mount).items():
-                if files.setdefault(posixpath.normpath(f"{path}/{name}"), file) != file:
-                    os.close(file)
-        return files
-
-    def _save_held(self, use: Use) -> None:
-        if self._held:
-            archive = self._archives()[0 if has_data(self.folder) else 1]
-            rescue.save(self._held, use.folder, archive)
+    async def _rescue(self, use: Use, stop: Callable[[], Awaitable[None]]) -> None:
+        """Nothing can be created in a deleted folder, so the open files get all that the tasks write until they end."""
+        if not use.is_image:
+            await run_sync(self.held.update, use)
+        elif self._device is None and (device := await run_sync(device_at, self.mount_point)):
+            self._device = await run_sync(os.open, device, os.O_RDONLY | os.O_CLOEXEC)
+        await stop()
+        files = await run_sync(self.held.deleted) if self._device is None else [DeletedFile("image", self._device)]
+        if files:
+            archive = self._archives()[0 if await run_sync(has_data, self.folder) else 1]
+            with self._rarely():
+                await run_sync(rescue.save, files, use.folder, archive)
             logger.warning("%s was deleted under its tasks; their open files are saved in %s", use.folder.path, archive)
+        self.may_have_lost = self._device is None
         self.close()
 
     def close(self) -> None:
-        for file in (self._held or {}).values():
-            os.close(file)
-        self._held = None
+        self.held.close()
+        if self._device is not None:
+            os.close(self._device)
+            self._device = None

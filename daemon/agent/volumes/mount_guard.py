@@ -21,8 +21,10 @@ from trio.to_thread import run_sync
 
 from daemon.agent.volumes.catch_up import CatchUp, Displaced
 from daemon.agent.volumes.disks import Disks
+from daemon.agent.volumes.held_files import HeldFiles
 from daemon.agent.volumes.mount_records import MountRecords, Use
 from proto.objects_pb2 import Mount, Task, Volume
+from proto.process import clock
 from proto.process.signals import Signal
 from runtime.inside.mounted import ContainerMounts
 from spec.volumes.storage import DEFAULT_POOL, IMAGE
@@ -78,6 +80,9 @@ class MountGuard:
         self.unsettled: dict[str, CatchUp] = {}  # by volume id
         self._disks = disks
         self._state_identity = _identity(folders.state)
+        self._held: dict[str, HeldFiles] = {}  # by volume id
+        self._holding: dict[str, trio.Event] = {}  # by volume id; set when `holding_files` ends
+        self._doubted_ids: set[str] = set()  # of volumes whose tasks have ended during what may be their deletion
         self._locks: dict[str, trio.Lock] = defaultdict(trio.Lock)
 
     def folder_of(self, volume_id: str, use: Use) -> Path:
@@ -151,7 +156,10 @@ class MountGuard:
         if records.project_files.pop(task_id, None) is None and not uses:
             return
         for volume_id, use in uses.items():
-            await self._forget_if_unused(volume_id, use)
+            if volume_id in self._holding and not use.tasks and self._held[volume_id].deleted():
+                self._doubted_ids.add(volume_id)
+            else:
+                await self._forget_if_unused(volume_id, use)
         records.save()
 
     async def settle(
@@ -162,6 +170,8 @@ class MountGuard:
         `is_new`: the cluster has given up its earlier data. `unmount` ends the host's own use of it.
         """
         volume_id = folder.name
+        while volume_id in self._doubted_ids:
+            await self._holding[volume_id].wait()
         lock = self._locks[volume_id]
         try:
             async with lock:
@@ -183,15 +193,39 @@ class MountGuard:
         if not await run_sync(lambda: _identity(folder) == before and self._is_settled(folder), abandon_on_cancel=True):
             raise Displaced(f"{folder} was moved or replaced meanwhile")
 
+    @contextlib.asynccontextmanager
+    async def holding_files(self, volume_id: str) -> AsyncIterator[HeldFiles]:
+        """Wraps a time in which the volume may be being deleted. If it was, the files stay held for their rescue."""
+        self._holding[volume_id] = ended = trio.Event()
+        try:
+            yield self._held_files(volume_id)
+            use = self.records.uses.get(volume_id)
+            if use is None or await run_sync(use.folder.is_at, self.folder_of(volume_id, use), abandon_on_cancel=True):
+                if volume_id not in self.unsettled:
+                    self._held.pop(volume_id).close()
+                if use is not None and not use.tasks and volume_id in self._doubted_ids:
+                    self.records.uses.pop(volume_id, None)
+                    with contextlib.suppress(OSError):
+                        self.records.save()
+        finally:
+            del self._holding[volume_id]
+            self._doubted_ids.discard(volume_id)
+            ended.set()
+
+    def _held_files(self, volume_id: str) -> HeldFiles:
+        return self._held.setdefault(volume_id, HeldFiles(self.containers))
+
     async def is_state_replaced(self) -> bool:
         """Returns whether the state folder is no longer the one whose files this daemon has open."""
         return await run_sync(_identity, self.folders.state, abandon_on_cancel=True) != self._state_identity
 
     def is_busy(self, volume_id: str) -> bool:
-        return volume_id in self._locks
+        return volume_id in self._locks or volume_id in self._doubted_ids
 
     def forget(self, volume_id: str) -> None:
         """Ends the volume's problem."""
+        if volume_id in self._held and volume_id not in self._holding:
+            self._held.pop(volume_id).close()
         if (catch_up := self.unsettled.pop(volume_id, None)) is not None:
             catch_up.close()
             self.problems.pop(volume_id, None)
@@ -245,7 +279,7 @@ class MountGuard:
             records.save()
 
     def _is_settled(self, folder: Path) -> bool:
-        use = self.records.uses.get(folder.name)
+        use = None if folder.name in self._doubted_ids else self.records.uses.get(folder.name)
         try:
             return (use is None or use.is_at(folder)) and relocation.is_original(folder)
         except OSError:  # a disk that fails is reported as such, by whoever uses it next
@@ -255,7 +289,7 @@ class MountGuard:
         volume_id = folder.name
         if volume_id not in self.unsettled:
             mount_point = self.folders.mounts / volume_id
-            self.unsettled[volume_id] = CatchUp(folder, mount_point, self.folders.spare, self.containers)
+            self.unsettled[volume_id] = CatchUp(folder, mount_point, self.folders.spare, self._held_files(volume_id))
             self.changed.set()
         catch_up = self.unsettled[volume_id]
         use = self.records.uses.get(volume_id)
@@ -271,6 +305,8 @@ class MountGuard:
                 else:
                     await catch_up.follow_use(use, stop)
                 self.records.uses.pop(volume_id, None)
+                if catch_up.may_have_lost:
+                    self.records.deleted_s[volume_id] = clock.boot_s()
                 await self._lift(use.folder)
                 self.records.save()
             await catch_up.follow_marker(is_new, stop)
@@ -290,7 +326,9 @@ class MountGuard:
 
     async def _forget_if_unused(self, volume_id: str, use: Use) -> None:
         """Forgets the use at once, because the host itself may now replace the volume's data, as for a restore."""
-        if not use.tasks and await run_sync(use.is_at, self.folder_of(volume_id, use), abandon_on_cancel=True):
+        if volume_id in self._doubted_ids or use.tasks:
+            return
+        if await run_sync(use.is_at, self.folder_of(volume_id, use), abandon_on_cancel=True):
             await self._lift(use.folder)
             if not use.tasks and self.records.uses.get(volume_id) is use:
                 del self.records.uses[volume_id]

@@ -46,6 +46,7 @@ class MountRecords:
     def __init__(self, folder: Path) -> None:
         self.uses: dict[str, Use] = {}  # by volume id
         self.project_files: dict[str, Place] = {}  # by task id: the folder in which its project files were unpacked
+        self.deleted_s: dict[str, float] = {}  # by volume id: when it was deleted under its tasks, by `clock.boot_s`
         self._protected: list[tuple[int, Place]] = []  # with the id of the read-only mount
         self._file = folder / FILE
         self._lock = threading.RLock()
@@ -54,12 +55,14 @@ class MountRecords:
             for volume_id, use in saved["uses"].items():
                 self.uses[volume_id] = Use(use["pool"], Place(**use["folder"]), Place(**use["data"]), use["tasks"])
             self.project_files = {task_id: Place(**place) for task_id, place in saved["project_files"].items()}
+            self.deleted_s = saved["deleted_s"]
             self._protected = [(mount_id, Place(**place)) for mount_id, place in saved["protected"]]
 
     def save(self) -> None:
         saved = {
             "uses": {volume_id: asdict(use) for volume_id, use in self.uses.items()},
             "project_files": {task_id: asdict(place) for task_id, place in self.project_files.items()},
+            "deleted_s": self.deleted_s,
             "protected": [(mount_id, asdict(place)) for mount_id, place in self.protected],
         }
         self._file.parent.mkdir(mode=0o700, exist_ok=True)

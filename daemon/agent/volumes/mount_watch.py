@@ -16,12 +16,13 @@ from trio.to_thread import run_sync
 
 from daemon.agent.volume_names import volume_ids
 from daemon.agent.volumes.catch_up import Displaced
+from daemon.agent.volumes.deletion_watch import DeletionWatch
 from daemon.agent.volumes.mount_guard import CATCHING_UP, MOVED
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.conditions import MOUNTS
 from daemon.node.host.view import HostView
 from proto.objects_pb2 import TASK_STATE_RUNNING, Mount, NodeCondition, Task, Volume
-from proto.process import ticker
+from proto.process import clock, ticker
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
 from spec.volumes.trash import in_trash
 
@@ -31,6 +32,10 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 2.0
 IDLE_POLL_S = 30.0
 SHOWN_MAX = 3  # volumes in the host's condition
+DELETED_S = 3600.0  # for how long the deletion of a volume in use is a problem
+_DELETED = (
+    "its folder was deleted while tasks used it; of what they wrote since it was copied, only open files are saved"
+)
 _STATE_REPLACED = (
     "was moved or replaced while fairwayd ran, so a copy there lacks the latest changes; undo that, and stop fairwayd "
     "before you copy it"
@@ -50,6 +55,7 @@ class MountWatch:
         records = guard.records
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report)
+            nursery.start_soon(DeletionWatch(guard).run)
             while True:
                 changed = guard.changed.next
                 if (is_replaced := await guard.is_state_replaced()) != self._is_state_replaced:
@@ -73,6 +79,9 @@ class MountWatch:
         for task_id in {*records.project_files, *(task_id for use in records.uses.values() for task_id in use.tasks)}:
             if not host.has_task(task_id):
                 await guard.release(task_id)
+        for volume_id in [key for key, at_s in records.deleted_s.items() if clock.boot_s() > at_s + DELETED_S]:
+            del records.deleted_s[volume_id]
+            guard.changed.set()
         if not self._has_adopted and host.view.complete:
             for task in host.view.tasks:
                 if task.status.state == TASK_STATE_RUNNING:
@@ -119,10 +128,11 @@ class MountWatch:
         view = self._host.view
         while True:
             changed = guard.changed.next
+            problems = dict.fromkeys(guard.records.deleted_s, _DELETED)
+            problems |= {volume_id: guard.problems.get(volume_id, CATCHING_UP) for volume_id in guard.unsettled}
             lines = [
-                f"volume {full_name(volume) if (volume := view.volume(volume_id)) else volume_id}: "
-                + guard.problems.get(volume_id, CATCHING_UP)
-                for volume_id in sorted(guard.unsettled)
+                f"volume {full_name(volume) if (volume := view.volume(volume_id)) else volume_id}: {problem}"
+                for volume_id, problem in sorted(problems.items())
             ]
             if self._is_state_replaced:
                 lines.insert(0, f"{guard.folders.state} {_STATE_REPLACED}")

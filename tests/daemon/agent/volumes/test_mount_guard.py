@@ -167,6 +167,25 @@ async def test_files_that_are_rescued_before_the_copy_is_in_place_reach_it_after
     assert (host.trash(), [*(host.top / "spare").iterdir()]) == ([{"before", "log"}], [])
 
 
+@in_trio
+async def test_open_files_are_rescued_even_if_their_task_fails_during_the_deletion(host: Host) -> None:
+    log, journal = (host.containers.create(TASK, name) for name in ("log", "journal"))
+    async with host.guard.holding_files("volume") as held:
+        held.update(use := host.guard.records.uses["volume"])
+        (host.folder / "data/journal").unlink()  # by the task itself, which then closes it
+        os.dup2(log, journal)
+        subprocess.run(["cp", "--archive", host.pool, host.top / "new"], check=True)
+        (host.folder / "data/log").unlink()
+        held.update(use)
+        os.write(log, b"commit")
+        await host.end_task()
+        shutil.rmtree(host.pool)
+    (host.top / "new").rename(host.pool)
+    await host.guard.settle(host.folder)
+    assert (host.files(), (host.folder / "data/log").read_text()) == ({"before", "log"}, "commit")
+    assert "volume" in host.guard.records.deleted_s
+
+
 @pytest.mark.parametrize("renames", [1, 2])
 @in_trio
 async def test_an_interrupted_replacement_is_finished(
