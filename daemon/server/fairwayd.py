@@ -42,14 +42,12 @@ from proto.process import clock, durable
 from proto.process.background_loops import keep_running
 from proto.process.grpc_trio import Portal
 from proto.rules.callers import Scope, ServedBy
-from proto.rules.levels import DATA_SAFETY_LEVEL
 from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
 
 HAND_OVER_S_MAX = 3.0  # the longest that a stopping daemon waits for the transfer of its leadership
 DISK_POLL_S = 2.0
-PROTECT_S_MAX = 5.0
 
 NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
 NOT_READY = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
@@ -60,7 +58,6 @@ class Fairwayd:
 
     def __init__(self, config: Config, machine: Machine) -> None:
         self.parts: Parts | None = None
-        self._last_parts: Parts | None = None  # the same, until they have ended
         self.phase = "new"  # or "starting", "member", "removed"
         self.life = DaemonLifecycle(config.host, machine.versions())
         self.earlier = EarlierState(config, machine.system.machine_id)
@@ -241,21 +238,10 @@ class Fairwayd:
         try:
             await self._serve_membership(identity, bootstrap_transaction, ended, task_status)
         finally:
-            await self._protect_mounts()
             if self.leaving and not self._is_member:
                 self.phase = "removed"  # set last, because whoever waits for this phase may join again at once
             self._membership_scope = self._removal = None
             ended.set()
-
-    async def _protect_mounts(self) -> None:
-        """Keeps a move of the disk from deleting what tasks write to, while nothing here would notice.
-
-        The next daemon ends that protection. One of a lower feature level would not, so it must be unable to follow.
-        """
-        parts, self._last_parts = self._last_parts, None
-        if parts is not None and (parts.view.cluster or objects.Cluster()).feature_level >= DATA_SAFETY_LEVEL:
-            with trio.move_on_after(PROTECT_S_MAX, shield=True), contextlib.suppress(OSError):
-                await parts.host_volumes.host.mounts.protect_all()
 
     async def _serve_membership(
         self,
@@ -292,7 +278,7 @@ class Fairwayd:
                 handlers,
                 [CONTROL.full_name, HOST.full_name],
             ):
-                self.parts = self._last_parts = parts
+                self.parts = parts
                 self.phase = "member"
                 self._is_member = True
                 nursery.start_soon(parts.link.connection.run)
