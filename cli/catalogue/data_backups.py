@@ -72,6 +72,12 @@ DATA_BACKUPS: tuple[Command, ...] = (
                 metavar="TENANT",
                 help="let this tenant use it, and of a new target no other; may be repeated",
             ),
+            option(
+                "--purge-hidden-after",
+                metavar="DURATION",
+                default="",
+                help='delete the hidden versions that an S3 bucket keeps of removed files after this long, or "never"',
+            ),
             flag("--replace", help="give an existing target these settings"),
             OUTPUT,
         ),

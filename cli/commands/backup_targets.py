@@ -15,6 +15,7 @@ from pathlib import Path
 
 from cli.commands.volumes.backups import at_unix_ms, connected, follow
 from cli.connection import connect
+from cli.durations import option_duration_ms
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from connection.cluster import Cluster
@@ -97,7 +98,14 @@ def create(options: argparse.Namespace) -> int:
     request = messages.SetBackupTargetRequest(
         name=options.name, access=_access(options, operation), tenants=options.for_tenant, replace=options.replace
     )
-    reply = connected(options, operation).ask(operation).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
+    if (duration := options.purge_hidden_after) == "never":
+        request.purge_hidden_after_ms = 0
+    elif duration:
+        request.purge_hidden_after_ms = option_duration_ms("--purge-hidden-after", duration, needs_unit=True)
+    cluster = connected(options, operation)
+    if request.purge_hidden_after_ms:
+        require_level(cluster, operation, DATA_SAFETY_LEVEL, "purges of hidden versions")
+    reply = cluster.ask(operation).SetBackupTarget(request, timeout=CREATE_SECONDS_MAX)
     for warning in reply.warnings:
         output.warn(warning)
     if options.output == "json":

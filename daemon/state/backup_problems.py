@@ -11,7 +11,7 @@ from proto.data_backups_pb2 import BackupSnapshot, BackupStatus, BackupTarget
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import VolumeProblem
 from spec.alerts import BACKUP_AHEAD, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_SHRUNK, BACKUP_UNVERIFIED
-from spec.formatting import duration_text, utc_text
+from spec.formatting import bytes_text, duration_text, utc_text
 from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS
 from spec.volumes.storage import full_name
 
@@ -120,6 +120,23 @@ def target_problems(target: BackupTarget, now_unix_ms: int) -> Iterator[VolumePr
     if target.retention_problem and now_unix_ms - target.retention_failing_since_unix_ms > RETENTION_FAILING_MS:
         message = f"old backups cannot be removed from {name}: {target.retention_problem}"
         yield VolumeProblem(kind=BACKUP_FAILED, message=message, advice=f"see `fairway backup verify --from {name}`")
+
+
+def format_hidden(target: BackupTarget) -> tuple[str, str] | None:
+    """Returns the message and the advice for deleted files that the target's bucket will keep for ever, if any."""
+    hidden = target.hidden
+    name = target.meta.name
+    if hidden.problem and target.purge_hidden_after_ms:
+        advice = "allow its access key to list and delete versions, or give the bucket a lifecycle rule for them"
+        return f"the hidden versions at {name} cannot be purged: {hidden.problem}", advice
+    if not hidden.count or hidden.expire or target.purge_hidden_after_ms:
+        return None
+    return (
+        f"the bucket of {name} keeps deleted files as hidden versions ({bytes_text(hidden.bytes)} so far), so "
+        "removing backups frees no space",
+        "unless you want that, give the bucket a lifecycle rule for noncurrent versions, or repeat "
+        f"`fairway backup target create {name}` with --replace --purge-hidden-after 7d",
+    )
 
 
 def _problems(

@@ -14,14 +14,15 @@ from typing import Any, TypeVar
 
 import trio
 
-from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
+from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot, HiddenVersions
 from proto.process import clock
 from proto.process.background_loops import innermost
 from proto.process.folders import is_full
 from spec.volumes.backups import is_folder, literal_pattern
 from storage.birth_time import birth_time_ns
 from storage.errors import NoSpace
-from storage.restic import process, tags
+from storage.restic import hidden_versions, process, tags
+from storage.restic.bucket import open_bucket
 from storage.restic.holes import dig_holes
 from storage.restic.overlay import NO_OVERLAY, Overlay
 from storage.restic.process import Feed, Outcome, ResticFailure, Write, by_lines, ignore, parse_json_line
@@ -293,6 +294,15 @@ class Repository:
         """Deletes unused data, starting with wholly unused packs because repacking needs free space."""
         await self._maintain("prune", "--max-repack-size=0")
         await self._maintain("prune")
+
+    async def tend_hidden_versions(self, purge_after_ms: int) -> HiddenVersions:
+        """Measures the deleted files that an S3 bucket still stores. Purges those hidden for this long, unless 0."""
+        async with open_bucket(self._access) as bucket:
+            if bucket is not None:
+                return await hidden_versions.tend(bucket, clock.unix_ms(), purge_after_ms)
+        if purge_after_ms:
+            raise ResticFailure("the target has no access key in its --env-file")
+        return HiddenVersions()
 
     async def check(self, share: str = "") -> None:
         """Checks the structure and a fraction of the data, such as "5%" or "3/100" (the third of a hundred parts).

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot
+from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot, HiddenVersions
 from spec.volumes.backups import FILES
 from storage.restic import tags
 from storage.restic.overlay import NO_OVERLAY, Overlay
@@ -34,6 +34,7 @@ class Stored:
     indexed: set[bytes] = field(default_factory=set)  # contents that restic believes to have
     present: set[bytes] = field(default_factory=set)
     unreadable: list[str] = field(default_factory=list)  # ids of snapshots
+    hidden: HiddenVersions = field(default_factory=HiddenVersions)
 
     def spoil(self, snapshot_id: str) -> None:
         del self.snapshots[snapshot_id]
@@ -188,6 +189,12 @@ class FakeRepository:
         stored = await self._open(locks=True)
         used = {self._read(each) for _, files in stored.snapshots.values() for each in files.values()}
         stored.indexed, stored.present, stored.prunes = used, {*used}, stored.prunes + 1
+
+    async def tend_hidden_versions(self, purge_after_ms: int) -> HiddenVersions:
+        stored = await self._open()
+        if purge_after_ms:
+            stored.hidden.Clear()
+        return deepcopy(stored.hidden)
 
     async def check(self, share: str = "") -> None:
         stored = await self._open()

@@ -17,7 +17,7 @@ from daemon.state.backup_retention import annotate, expired_backups, format_back
 from daemon.state.backup_schedules import all_statuses, edit_status_at, first_target, policy_at, status_at
 from daemon.state.backups import Subject, series_of, status_of
 from daemon.state.draft import Draft
-from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
+from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, HiddenVersions
 from proto.objects_pb2 import Volume
 from raft.store import Store
 from spec.volumes.backups import ID_CHARACTERS, IMAGE, STATE
@@ -202,6 +202,11 @@ def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> N
     damaged_ids = {*target.verification.damaged_ids}
     for snapshot in snapshots:
         snapshot.damaged = snapshot.id[:ID_CHARACTERS] in damaged_ids
+
+
+def plan_hidden(draft: Draft, target_id: str, hidden: HiddenVersions) -> None:
+    if (stored := draft.store.get(BackupTarget, target_id)) is not None:
+        draft.edit(stored).hidden.CopyFrom(hidden)
 
 
 def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from copy import deepcopy
 from functools import partial
 
 import trio
@@ -23,10 +24,11 @@ from daemon.operations.backup.data.retries import result_of
 from daemon.operations.backup.data.target_locks import TargetLocks
 from daemon.operations.backup.data.targets import OpenRepository
 from daemon.operations.backup.data.verification import Verifier
+from daemon.state.backup_problems import format_hidden
 from daemon.state.backups import find_target, status_of
 from daemon.state.draft import Draft
 from daemon.state.rehearsal import is_rehearsal
-from proto.data_backups_pb2 import BackupResult, BackupSnapshot, BackupTarget
+from proto.data_backups_pb2 import BackupResult, BackupSnapshot, BackupTarget, VerifyBackupsReply
 from proto.process import clock
 from spec.volumes.backups import ID_CHARACTERS
 from storage.restic.process import ResticFailure
@@ -173,6 +175,24 @@ class TargetMaintenance:
             self._locks.suspected.discard(name)
         if name in self._written_targets:
             await self._commit(lambda draft: verification_plan.plan_recheck(draft, find_target(draft.store, name)))
+        # After a fault, the hidden versions may be what repairs the repository.
+        finding = await self.tend_hidden(name, may_purge=not (verification.failures or verifier.repaired))
+        if send is not None and finding:
+            await send(VerifyBackupsReply(subject="bucket", message=finding, note=True, target=name))
+
+    async def tend_hidden(self, name: str, may_purge: bool = False) -> str:
+        """Measures the bucket's hidden versions, and purges those that are due. Returns what to tell the operator."""
+        target = find_target(self._voter.store, name)
+        try:
+            hidden = await self._repository(target).tend_hidden_versions(target.purge_hidden_after_ms * may_purge)
+        except ResticFailure as error:
+            hidden = deepcopy(target.hidden)  # many keys may not list versions, which matters only for purging
+            hidden.problem = str(error) if target.purge_hidden_after_ms else ""
+        else:
+            hidden.problem = hidden.problem if may_purge else target.hidden.problem
+        if hidden != target.hidden:
+            await self._commit(lambda draft: retention.plan_hidden(draft, target.meta.id, hidden))
+        return "; ".join(format_hidden(find_target(self._voter.store, name)) or ())
 
     async def change_password(self, name: str, password: str, commit: Commit) -> None:
         """Changes the password, using the `commit` of the operator's call. Raises ResticFailure, OSError, Refused."""
@@ -235,6 +255,7 @@ class TargetMaintenance:
         await repository.prune()
         self._packs[target.meta.name] = await repository.packs()
         await self._commit(lambda draft: retention.plan_outcome(draft, target.meta.id, True, ""))
+        await self.tend_hidden(target.meta.name)
 
 
 async def _problem_of(job: _Job, target: BackupTarget) -> str:

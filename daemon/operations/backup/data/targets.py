@@ -25,7 +25,7 @@ from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.tenants import name_in_cluster, tenant_of
 from proto.data_backups_pb2 import BackupAccess, BackupTarget, SetBackupTargetRequest
 from proto.objects_pb2 import Meta, Tenant, Volume
-from proto.rules.levels import SITES_LEVEL
+from proto.rules.levels import DATA_SAFETY_LEVEL, SITES_LEVEL
 from raft.store import Store
 from spec.formatting import names_text
 from spec.forms import NAME
@@ -118,6 +118,10 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
     if key_path.findings.problems:
         raise Refused(f"backup target: {key_path.findings.problems[0]}")
     checked_access(request.access)
+    if request.purge_hidden_after_ms:
+        require_level(store, DATA_SAFETY_LEVEL, "purges of hidden versions")
+        if request.purge_hidden_after_ms < 0 or not request.access.repository.startswith("s3:"):
+            raise Refused("--purge-hidden-after needs an s3: repository and a duration")
     for name in request.tenants:
         if store.table(Tenant).unique("name", name) is None and name != "default":
             raise Refused(f"there is no tenant {name!r}", Kind.NOT_FOUND)
@@ -146,6 +150,13 @@ def plan_set(
     elif request.tenants:
         grant_target(draft.store, target, request.tenants)
     set_access(identity, target, request.access, hosts)
+    if before is not None and before.location != target.location:  # versioning may protect the new bucket
+        target.ClearField("hidden")
+        target.purge_hidden_after_ms = 0
+    if request.HasField("purge_hidden_after_ms"):
+        target.purge_hidden_after_ms = request.purge_hidden_after_ms
+    if target.hidden.problem:
+        target.hidden.problem = ""
     target.retention_problem = ""
     target.retention_failing_since_unix_ms = 0
     if before is not None and (is_empty or before.location != target.location):

@@ -75,6 +75,8 @@ class ControlDataBackups:
             *targets.tenant_access_warnings(unfiltered(call.store), target),
             *await _host_warnings(call, host_credentials),
         ]
+        with trio.move_on_after(CHECK_S_MAX):
+            warnings.extend(filter(None, [await self._controller.target_maintenance.tend_hidden(request.name)]))
         if initialised:
             warnings.extend(targets.empty_warnings(unfiltered(call.store), target))
         warnings.extend(targets.same_repository_warnings(unfiltered(call.store), target))
