@@ -23,6 +23,7 @@ from proto.data_backups_pb2 import BackupAccess
 from proto.process.background_loops import innermost
 from spec.volumes.backups import secrets_of
 from storage.errors import StorageFailure
+from storage.restic import workspace
 
 MISSING = "restic is not installed: apt-get install restic"
 INCOMPLETE = 3  # exit code
@@ -213,10 +214,13 @@ async def run(
     """
     if (program := shutil.which("restic")) is None:
         raise ResticFailure(MISSING)
-    await trio.Path(work).mkdir(mode=0o700, parents=True, exist_ok=True)
+    has_room = await trio.to_thread.run_sync(workspace.prepare, work)
     outcome = outcome or Outcome()
     with contextlib.ExitStack() as stack:
+        if not has_room:
+            work = stack.enter_context(workspace.in_memory())
         options, environment = _settings(access, work, stack, outcome)
+        options += ["--no-cache"] * (not has_room)
         lifeline, lifeline_writer = (
             stack.enter_context(os.fdopen(*end, 0)) for end in zip(os.pipe(), ("rb", "wb"), strict=True)
         )
