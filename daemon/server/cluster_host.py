@@ -16,6 +16,7 @@ import trio
 
 from daemon.access.dispatch import wrap_handlers
 from daemon.agent.volumes.disks import unmount_all
+from daemon.agent.volumes.mount_watch import protect_at_end
 from daemon.leader.context import VoterContext
 from daemon.leader.leadership import Leadership
 from daemon.leader.variable_keys import open_variables
@@ -96,6 +97,7 @@ class ClusterHost:
             await nursery.start(parts.network.run)
             features = [feature for features_of in FEATURES for feature in features_of(parts)]
             await _start(nursery, parts, features)
+            nursery.start_soon(protect_at_end, parts.host_volumes.host)
             if voter is not None:
                 leadership = voter.leadership
                 nursery.start_soon(leadership.run, [feature.leader_loops for feature in features])

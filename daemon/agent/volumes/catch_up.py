@@ -80,7 +80,8 @@ class CatchUp:
             return
         with contextlib.ExitStack() as stack:
             original = None if marker.superseded else await run_sync(places.find, marker.place, stack)
-            current = marker if original is None else await run_sync(relocation.read_marker, original) or marker
+            own_marker = None if original is None else await run_sync(relocation.read_marker, original)
+            current = own_marker or marker
             if current.superseded:
                 raise Displaced(
                     f"{folder} is an old copy: its data were moved to {current.place.path}. Mount the disk that has "

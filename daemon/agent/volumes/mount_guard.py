@@ -115,6 +115,8 @@ class MountGuard:
         container = task.spec.container
         if task_id in self.records.project_files or any(task_id in use.tasks for use in self.records.uses.values()):
             return
+        if not (mounts or container.mounts) or not await run_sync(self._runs, task_id):
+            return
         uses: dict[str, Use] = {}
         project_files = None
         try:
@@ -129,8 +131,10 @@ class MountGuard:
                 project_files = await run_sync(place_of, self.folders.project_files)
         except (StorageFailure, OSError, KeyError) as error:
             logger.warning("task %s: not all of its mounts are checked: %s", task.meta.name, error)
-        if (uses or project_files is not None) and await run_sync(self.containers.process_ids, task_id):
-            self._add(task_id, uses, project_files)
+        self._add(task_id, uses, project_files)
+
+    def _runs(self, task_id: str) -> bool:
+        return bool(self.containers.process_ids(task_id))
 
     def _correct_by_mount(self, use: Use, task_id: str, target: str) -> None:
         """Takes the data from the task's own mount, since they may have been moved under the older version."""
@@ -248,7 +252,7 @@ class MountGuard:
 
         def blocking() -> None:
             for place, task_ids in users:
-                if any(map(self.containers.process_ids, task_ids)):
+                if any(map(self._runs, task_ids)):
                     records.protect(place, Path(place.path))
             with contextlib.suppress(OSError):  # a deletion would reach into the storage servers
                 if not is_empty(remote := self._disks.folders[0] / REMOTE):

@@ -21,8 +21,9 @@ from daemon.agent.volumes.mount_guard import CATCHING_UP, MOVED
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.conditions import MOUNTS
 from daemon.node.host.view import HostView
-from proto.objects_pb2 import TASK_STATE_RUNNING, Mount, NodeCondition, Task, Volume
+from proto.objects_pb2 import TASK_STATE_RUNNING, Cluster, Mount, NodeCondition, Task, Volume
 from proto.process import clock, ticker
+from proto.rules.levels import DATA_SAFETY_LEVEL
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
 from spec.volumes.trash import in_trash
 
@@ -31,6 +32,7 @@ logger = logging.getLogger(__name__)
 # A database whose folder was deleted goes on for a while, and its open files can be saved only until it fails.
 POLL_INTERVAL_S = 2.0
 IDLE_POLL_S = 30.0
+PROTECT_S_MAX = 5.0
 SHOWN_MAX = 3  # volumes in the host's condition
 DELETED_S = 3600.0  # for how long the deletion of a volume in use is a problem
 _DELETED = (
@@ -140,6 +142,19 @@ class MountWatch:
             condition = NodeCondition(kind=MOUNTS, message="; ".join([*lines[:SHOWN_MAX], *more]))
             self._host.reports.conditions("mounts", [condition] if lines else [])
             await changed.wait()
+
+
+async def protect_at_end(host: VolumeHost) -> None:
+    """Once cancelled, protects what tasks have mounted, since nothing would notice its deletion any more.
+
+    The next daemon ends that protection. One of a lower feature level would not, so it must be ruled out.
+    """
+    try:
+        await trio.sleep_forever()
+    finally:
+        if (host.view.cluster or Cluster()).feature_level >= DATA_SAFETY_LEVEL:
+            with trio.move_on_after(PROTECT_S_MAX, shield=True), contextlib.suppress(OSError):
+                await host.mounts.protect_all()
 
 
 def _mounts_of(task: Task, view: HostView) -> Iterator[tuple[Volume, str, str]]:

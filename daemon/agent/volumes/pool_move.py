@@ -135,7 +135,7 @@ class PoolMove:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(copy_all, nursery.cancel_scope)
-            while True:
+            while not nursery.cancel_scope.cancel_called:
                 await trio.sleep(PROGRESS_S)
                 await progress(max((await run_sync(shutil.disk_usage, staging)).used - used_bytes, 0))
         if failures:

@@ -18,6 +18,7 @@ from daemon.node.config.sections import ConfigError
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Send
 from daemon.server.assembly.parts import Parts
+from daemon.state.task_spec import spec_of
 from proto.objects_pb2 import RestartPolicy
 from proto.process import durable
 from proto.volume_folder_pb2 import MoveVolumesReply, MoveVolumesRequest
@@ -71,7 +72,7 @@ async def _describe(parts: Parts, move: PoolMove) -> MoveVolumesReply:
     for task in sorted(parts.view.tasks, key=lambda task: (task.app, task.meta.name)):
         if task.meta.id in task_ids:
             reply.tasks.append(name := f"{task.app}/{task.meta.name}".removeprefix("/"))
-            if task.spec.restart.condition == RestartPolicy.CONDITION_NONE:
+            if spec_of(task).restart.condition == RestartPolicy.CONDITION_NONE:
                 reply.not_restarted.append(name)
     return reply
 

@@ -160,7 +160,7 @@ async def test_a_conversion_that_cannot_keep_everything_changes_nothing(user, cl
     await cluster.settle()
     assert "No space left" in cluster.volumes["a/data"].failure.message
     assert cluster.volumes["a/data"].storage == volume.storage
-    assert [each.name for each in cluster.machines[volume.node_id].pool.glob("*/")] == [volume.meta.id]
+    assert [each.name for each in cluster.machines[volume.node_id].pool.glob("[!.]*/")] == [volume.meta.id]
     (cluster.data_of(*cluster.serving()) / "large").unlink()
 
 

@@ -70,7 +70,7 @@ async def restore(machine: Machine, volume_id: str, files: Files, **options) -> 
     view, gate = machine.view, RestoreGate(machine.view, None)
     room = SimpleNamespace(host=machine.imports._host, run=lambda _work, attempt, _stop: attempt())  # it never grows
     restorer = _Restorer(
-        view, machine.imports, _Database(machine, gate, volume_id), gate, machine.open.__contains__, room
+        view, machine.imports, _Database(machine, gate, volume_id), gate, machine.open.__contains__, room, None
     )
     work = BackupContext(BackupJob(run=run), BackupProgress(), view.volume(volume_id), _Repository(files), list)
     return await restorer.restore(work)
