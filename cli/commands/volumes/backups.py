@@ -19,6 +19,7 @@ from cli.durations import since_unix_ms
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from cli.progress.replaced_tasks import wait_for_replaced_tasks
+from cli.progress.restored_tasks import wait_until_served
 from cli.progress.waiting import Wait, waiting
 from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster
@@ -186,6 +187,8 @@ def follow(
             result = entry.run.result
             wait_for_replaced_tasks(cluster, operation, result.stopping_task_ids, timeout or Timeout(STOP_MS_DEFAULT))
             ended_unix_ms[entry.subject_id] = result.finished_unix_ms
+            if entry.run.HasField("restore") and not (options.detach or result.error):
+                wait_until_served(cluster, operation, entry.subject_id, wait.deadline_s)
             for warning in result.warnings:
                 output.warn(warning)
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
@@ -221,8 +224,11 @@ def _summary(entry: messages.StartedBackups.Started) -> str:
     line = f"Backed up {entry.name} to {run.target} as {backup.id[:ID_CHARACTERS]} in {duration}: {amount}."
     if backup.files_id:
         line += f"\nIt has a dump of {humanize.size(backup.dump_bytes)} and {plural(backup.files - 1, 'other file')}."
+    if result.sqlite_count:
+        line += f"\nIt has a consistent copy of {plural(result.sqlite_count, 'SQLite database')}."
     if backup.kind == LIVE:
-        line += "\nThis is a live copy: tasks could change its files meanwhile. A database needs a dump or a snapshot."
+        subject = "Any other database" if result.sqlite_count else "A database"
+        line += f"\nThis is a live copy: tasks could change its files meanwhile. {subject} needs a dump or a snapshot."
     return line
 
 

@@ -15,6 +15,7 @@ from cli.connection import connect
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
 from cli.progress.replaced_tasks import wait_for_replaced_tasks
+from cli.progress.restored_tasks import wait_until_served
 from cli.questions import agrees, asks_first
 from cli.timeouts import command_timeout
 from connection.cluster import Cluster
@@ -121,6 +122,8 @@ def _follow(
     wait_for_replaced_tasks(cluster, operation, reply.stopping_task_ids, command_timeout(options))
     for restored in reply.restored:
         wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
+    for restored in reply.restored:
+        wait_until_served(cluster, operation, restored.volume_id, command_timeout(options).begin_wait(time.monotonic()))
         if options.output != "json":
             print(message_template.format(volume=restored.volume, source=restored.source))
     if options.output == "json":
