@@ -89,6 +89,7 @@ nav:
       - Backups:
           - reference/data-backups.md
           - reference/database-backups.md
+          - reference/sqlite.md
           - reference/backup-checks.md
           - reference/backup.md
           - reference/rehearsal.md

@@ -225,7 +225,9 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     agent = parts.agent
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
     meter = parts.machine.disk_meter(parts.runtime.cgroups)
-    copier = SqliteCopier([parts.config.host.state_folder, parts.config.storage.volumes_folder])
+    copier = SqliteCopier(
+        [parts.config.host.state_folder, parts.config.storage.volumes_folder], parts.machine.sqlite_worker()
+    )
     maker = BackupMaker(
         parts.host_volumes.host, parts.serving, hooks, meter, parts.network, Databases(parts.view, copier)
     )

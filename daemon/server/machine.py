@@ -49,6 +49,7 @@ from runtime.runtime import Runtime
 from storage.holds import Holds
 from storage.memory_files import MemoryFiles, mount_memory
 from storage.restic.repository import Repository
+from storage.sqlite.process import RunWorker, run_worker
 from storage.volumes import LocalVolumes
 
 
@@ -137,6 +138,10 @@ class Machine:
 
     def repository(self, access: BackupAccess) -> Repository:
         return Repository(access, self._config.host.state_folder / "restic")
+
+    def sqlite_worker(self) -> RunWorker:
+        """Returns what runs the confined process for the SQLite databases of tasks."""
+        return run_worker
 
     def renewal_thread(self) -> RenewalThread:
         """Returns the thread that renews the leases of volumes."""

@@ -55,12 +55,13 @@ class Copies:
     top: Path
     made: dict[str, Path] = field(default_factory=dict)
     idle: list[str] = field(default_factory=list)  # consistent in place, unless they change during the backup
+    idle_sidecars: list[str] = field(default_factory=list)  # one that appears later fits the unchanged database
     problems: dict[str, str] = field(default_factory=dict)
     found: dict[str, os.stat_result] = field(default_factory=dict)
 
     def sidecars(self) -> list[str]:
         """Returns the paths that must not be backed up beside the consistent databases."""
-        return [path + suffix for path in (*self.made, *self.idle) for suffix in files.SIDECARS]
+        return [*(path + suffix for path in self.made for suffix in files.SIDECARS), *self.idle_sidecars]
 
     def woken(self) -> list[str]:
         """Returns the idle databases that have changed since they were found. Blocking."""
@@ -130,6 +131,8 @@ def _survey(source: Source, copies: Copies) -> dict[str, tuple[int | None, str]]
                 copies.problems[path] = "it is mounted alone, and its logs cannot be reached; mount its folder"
             elif is_still and not (with_logs or has_own_logs):
                 copies.idle.append(path)
+                present = (suffix for suffix in files.SIDECARS if os.access(name + suffix, os.F_OK, dir_fd=folder))
+                copies.idle_sidecars.extend(path + suffix for suffix in present)
             elif len(wanted) >= COPIES_MAX:
                 copies.problems[path] = f"a backup copies at most {COPIES_MAX:,} databases that are in use"
             else:

@@ -131,7 +131,7 @@ def mysql() -> RootFilesystem:
 def mongodb() -> RootFilesystem:
     """Returns the last version for which conda-forge has a shell."""
     root = base_root()
-    _add_conda(root, "mongodb=5.0", "mongod", "mongo")
+    _add_conda(root, "mongodb=5.3", "mongod", "mongo")
     _add_conda(root, "mongo-tools", "mongodump", "mongorestore")
     root.add_text("entrypoint", MONGODB)
     return root

@@ -20,6 +20,8 @@ from net.probes.socket import OnNote
 from net.proxy.model import ProxySettings
 from proto.data_backups_pb2 import BackupAccess
 from raft.member import Member, Peer, RaftSettings
+from storage.sqlite.process import RunWorker
+from storage.sqlite.worker import work
 from tests.simulated.world.containerd.runtime import SimulatedRuntime
 from tests.simulated.world.discovery import SimulatedDiscovery
 from tests.simulated.world.disks.meter import FakeDiskMeter
@@ -106,6 +108,12 @@ class SimulatedMachine:
     def disk_meter(self, _groups: object) -> FakeDiskMeter:
         self._process.at_exit(self._host.disk_meter.ballasts.clear)
         return self._host.disk_meter
+
+    def sqlite_worker(self) -> RunWorker:
+        """The real work, in this process and so without its confinement."""
+        return lambda action, folder, source, request, _: trio.to_thread.run_sync(
+            work, action, folder, source, request, False
+        )
 
     def repository(self, access: BackupAccess) -> FakeRepository:
         stored = self._host.links.repositories[access.repository]
