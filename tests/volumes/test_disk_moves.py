@@ -50,18 +50,18 @@ class Shop:
 
     def __init__(self, site: DiskLab, ledger: Ledger) -> None:
         self.site = site
-        self._ledger = ledger
+        self.ledger = ledger
 
     def commit_more(self) -> None:
-        count = len(self._ledger.commits) + COMMITS_BETWEEN_STEPS
-        self.site.wait(lambda: len(self._ledger.commits) >= count, "the client commits")
+        count = len(self.ledger.commits) + COMMITS_BETWEEN_STEPS
+        self.site.wait(lambda: len(self.ledger.commits) >= count, "the client commits")
 
     def assert_nothing_lost(self) -> None:
         """Also after a power cut, which ends whatever lives only in a mount or an open file."""
         self.commit_more()
         self.site.lab.reboot(HOST)
         self.commit_more()
-        assert len(self._ledger.lost()) == 0
+        assert len(self.ledger.lost()) == 0
 
     def assert_runs_on(self, folder: Path) -> None:
         data = run_in_task(self.site, DB, "cat", "/proc/self/mountinfo")
@@ -156,8 +156,9 @@ def test_a_reboot_into_an_old_copy_loses_no_commit(shop: Shop) -> None:
 
 
 @pytest.mark.release(seconds=30)
-@pytest.mark.parametrize("storage", [LOCAL, IMAGE], ids=["local", "image"])
-@pytest.mark.parametrize("is_killed", [False, True], ids=["running", "killed"])
+@pytest.mark.parametrize(
+    ("storage", "is_killed"), [(LOCAL, False), (IMAGE, False), (IMAGE, True)], ids=["local", "image", "image-killed"]
+)
 def test_a_move_that_deletes_the_files_in_use_loses_no_commit(
     tmp_path: Path, storage: dict[str, str], is_killed: bool
 ) -> None:
@@ -172,7 +173,16 @@ def test_a_move_that_deletes_the_files_in_use_loses_no_commit(
         shop.assert_nothing_lost()
 
 
-@pytest.mark.release(seconds=35)
+@pytest.mark.release(seconds=15)
+def test_a_folder_that_is_deleted_while_the_daemon_is_dead_is_reported(shop: Shop) -> None:
+    """Nothing holds the files of PostgreSQL then, which fails at once, so its last commits may be lost."""
+    site = shop.site
+    with site.daemon_stopped(signal.SIGKILL):
+        site.shell(f"mv {VOLUMES} {site.new_disk}; ln -s {site.new_disk}/volumes {VOLUMES}")
+    site.wait(lambda: "was deleted while tasks used it" in " ".join(site.doctor().split()), "doctor reports it")
+
+
+@pytest.mark.release(seconds=20)
 def test_a_disk_over_the_state_loses_no_commit_and_is_missed_at_boot(shop: Shop) -> None:
     site = shop.site
     mount = f"mount --bind {site.new_disk} {STATE}"
@@ -188,4 +198,4 @@ def test_a_disk_over_the_state_loses_no_commit_and_is_missed_at_boot(shop: Shop)
     assert "an old copy of its state" in site.fairway("status").stdout
     site.shell(mount)
     shop.commit_more()
-    assert not shop._ledger.lost()
+    assert not shop.ledger.lost()

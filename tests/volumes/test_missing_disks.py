@@ -13,6 +13,7 @@ from tests.volumes.disk_lab import HOST, STATE, VOLUMES, DiskLab, disk_lab
 pytestmark = pytest.mark.lab
 
 WEB = "shop/web"
+UNHEALTHY = 6  # the exit status of `doctor`
 APP = """
 name: shop
 services:
@@ -83,7 +84,7 @@ def test_an_empty_disk_over_the_volumes_is_critical_and_fails_backups(site: Disk
     site.shell(f"mount --bind {site.new_disk} {VOLUMES}")
     assert "has no data" in site.refused("volume", "backup", "shop/uploads", "--to", "here")
     site.wait(lambda: site.doctor().count("mount the right disk") >= 3, "doctor names all three volumes")
-    findings = site.json("doctor", codes=(1,))["findings"]
+    findings = site.json("doctor", codes=(UNHEALTHY,))["findings"]
     assert {finding["level"] for finding in findings if "displaced data" in finding["message"]} == {"error"}
     assert "displaced data" in site.fairway("why", HOST, ok=False).stdout
     write(site, "after")

@@ -40,6 +40,10 @@ class Displaced(Missing):
     """Reports that the volume's path does not lead to its data, and that only an operator can change that."""
 
 
+def _earlier(old_path: str, folder: Path) -> str:
+    return "the folder that was there before" if old_path == str(folder) else old_path
+
+
 @dataclass
 class CatchUp:
     """Follows one volume until its path leads to its data again. Methods raise StorageFailure or OSError."""
@@ -99,8 +103,8 @@ class CatchUp:
         folder = self.folder
         if not await run_sync(has_data, folder):
             raise Displaced(
-                f"its tasks have written to what was {use.folder.path}, but {folder} has no data; mount the right "
-                "disk, or copy the folder there"
+                f"{folder} has no data, and its tasks have written to {_earlier(use.folder.path, folder)}; mount the "
+                "right disk, or copy the data there"
             )
         if original is not None and not await run_sync(use.data.is_at, data_in(original)):
             original = None  # only the data were replaced
@@ -112,7 +116,7 @@ class CatchUp:
 
     async def _check_possible(self, original: Path | None, old_path: str) -> None:
         folder = self.folder
-        problem = f"its tasks have written to what was {old_path}, and {folder} is now an older copy"
+        problem = f"{folder} is an older copy of {_earlier(old_path, folder)}, to which its tasks have written"
         if original is None or not await run_sync(relocation.can_be_replaced, folder):
             raise Displaced(f"{problem}; undo that, or stop its tasks and copy its data again")
         with self._rarely():
