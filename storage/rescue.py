@@ -34,7 +34,7 @@ class DeletedFile:
 
 
 def archive_name(volume_id: str) -> str:
-    return f"rescued-{volume_id}.tar"
+    return f".rescued-{volume_id}.tar"
 
 
 def save(files: Sequence[DeletedFile], origin: Place, archive: Path) -> None:

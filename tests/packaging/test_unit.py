@@ -14,5 +14,11 @@ def test_it_gives_up_what_it_does_not_need() -> None:
     assert "RestrictAddressFamilies" in SETTINGS
 
 
+def test_the_state_folder_may_be_a_symbolic_link() -> None:
+    """With StateDirectory=, systemd 252 ends the start with 238/STATE_DIRECTORY. That also waited for the mount."""
+    assert "StateDirectory" not in SETTINGS
+    assert SETTINGS["RequiresMountsFor"] == "/var/lib/fairway"
+
+
 def test_nothing_hides_its_mounts_from_containerd() -> None:
     assert not [key for key in SETTINGS if key.startswith(("Private", "Protect", "Mount")) or key.endswith("Paths")]

@@ -117,6 +117,7 @@ class MountWatch:
             if guard.records.uses.pop(volume_id, None) is not None:
                 guard.records.save()
         elif volume_id in host.roles:
+            host.roles[volume_id].is_settled = False
             host.roles[volume_id].changed.set()
         elif use is None or not use.is_image:
             nursery.start_soon(self._settle, folder)

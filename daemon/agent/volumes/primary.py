@@ -151,7 +151,9 @@ class Primary(Role):
     async def _settle(self) -> None:
         """Brings the volume's folder up to date if it was moved or replaced. Raises Missing if it cannot be."""
         if self.is_in_pool:
+            self.is_settled = False
             await self.host.mounts.settle(self.driver.folder, not self.volume.created, self.unmount)
+        self.is_settled = True
 
     async def _clean_up_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
@@ -184,7 +186,8 @@ class Primary(Role):
                 return math.inf
         if volume.discard:
             return await self._discard()
-        await self._settle()
+        if not self.is_settled:
+            await self._settle()
         if awaits_snapshot(volume):
             return POLL_INTERVAL_S
         self.waits_for_lease = not self.leased

@@ -108,6 +108,7 @@ class Role:
         self.scope = trio.CancelScope()
         self.changed = Signal()
         self.lock = trio.Lock()  # guards the driver
+        self.is_settled = False  # its folder was found to be the one that tasks wrote to last (mount_guard.py)
         self.pinned: set[str] = set()  # points that a backup reads
         self._operations: set[trio.CancelScope] = set()
 
