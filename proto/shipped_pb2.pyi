@@ -134,9 +134,9 @@ class ShippedEntry(_message.Message):
     content: _builtins.bytes
     """SHA-256 of a file's content; the target of a link"""
     size_bytes: _builtins.int
-    """of a file"""
+    """of a file; 0 also where it is not known"""
     modified_unix_ns: _builtins.int
-    """of a file; 0: neither this nor its size is known"""
+    """of a file; 0: not known"""
     tracked: _builtins.bool
     """In a FolderRecord:
     by Git

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import io
 import os
+import re
 import secrets
+import stat
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,6 +17,7 @@ _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 # <linux/fs.h>
 RENAME_NOREPLACE = 1
 RENAME_EXCHANGE = 2
+TEMPORARY = re.compile(rb"\.fairway-[0-9a-f]{16}")  # matches the results of `temporary_name`
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -51,6 +55,17 @@ def open_folder(root: int, parts: Sequence[bytes]) -> int:
     return current
 
 
+def opened_file(folder: int, name: bytes) -> io.BufferedReader:
+    """Opens a regular file for reading. Raises FileNotFoundError for anything else, which it does not open."""
+    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    try:
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise FileNotFoundError(errno.ENOENT, "it is not a regular file", os.fsdecode(name))
+        return Path(f"/proc/self/fd/{descriptor}").open("rb")
+    finally:
+        os.close(descriptor)
+
+
 def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: bytes) -> bool:
     """Calls renameat2(2). Returns False if the file system lacks the flag, as NFS does. Raises OSError."""
     if not _libc.renameat2(old_folder, old, new_folder, new, flag):
@@ -58,6 +73,15 @@ def rename_with(flag: int, old_folder: int, old: bytes, new_folder: int, new: by
     if (code := ctypes.get_errno()) in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP):
         return False
     raise OSError(code, os.strerror(code), os.fsdecode(new))
+
+
+def exchange(first: int, second: int, name: bytes) -> None:
+    """Exchanges what two folders have under this name; in one step, if their file system can. Raises OSError."""
+    if not rename_with(RENAME_EXCHANGE, first, name, second, name):
+        temporary = os.urandom(8).hex()
+        os.rename(name, temporary, src_dir_fd=first, dst_dir_fd=first)
+        os.rename(name, name, src_dir_fd=second, dst_dir_fd=first)
+        os.rename(temporary, name, src_dir_fd=first, dst_dir_fd=second)
 
 
 def split(path: bytes) -> tuple[list[bytes], bytes]:

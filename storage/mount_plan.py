@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from proto.objects_pb2 import Mount
-from proto.shipped_pb2 import ShippedFiles
+from proto.shipped_pb2 import FolderOwner, ShippedFiles
 from spec.volumes.anonymous import normal_target, target_key
 from spec.volumes.remotes import remote_problem
 from storage.errors import InvalidMount
@@ -31,6 +31,7 @@ class VolumeNeed:
     subpath: str = ""  # path within the volume; empty mounts all of it
     make_subpath: bool = False  # create a missing subpath as a folder
     digest: str = ""  # of the project files that initialise and update it
+    owner: FolderOwner | None = None  # of those files on the deploying machine
 
 
 @dataclass(frozen=True)
@@ -140,6 +141,7 @@ def _need(mount: Mount) -> Need:
             clean_subpath(mount.subpath),
             mount.make_subpath,
             mount.shipped.digest,
+            mount.shipped.owner if mount.shipped.HasField("owner") else None,
         )
     if mount.kind == Mount.Kind.KIND_BIND:
         if not mount.source.startswith("/"):

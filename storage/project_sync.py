@@ -1,84 +1,174 @@
-"""Updates a volume that was initialised from the files of a Compose project, when a deploy brings new ones.
+"""Updates a volume that follows a folder of a Compose project, or tells beforehand what an update would do.
 
-The *shipped* files are those that a deploy uploads from the project's folder. RECORD, beside the data, lists the files
-that were last shipped. A *kept* file is a conflict: the app has changed it, so the update leaves it alone. All
-functions block, and can be repeated after an interruption.
+It observes the volume (project_writes.py), selects what may change (project_rules.py), merges that with the app's
+changes (project_sync_plan.py), and applies the result (project_apply.py). All functions block, and can be repeated
+after an interruption.
 """
 
 from __future__ import annotations
 
 import errno
-import logging
+import hashlib
+import itertools
 import os
-import stat
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from proto.formats.project_folders import FACTS, FOLDER_FILES_MAX, is_relative, joined_layout, mounted_folder_of
+from proto.formats.shipped_files import OWNER_ID
 from proto.process import durable
-from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
-from storage import erase
-from storage.beneath import opened_folder, opened_top, split, temporary_name
-from storage.errors import InvalidMount, NotFound, VolumeFull
-from storage.mount_sources import checked_source
-from storage.project_sync_plan import Update, entries_of, plan_update, spare_paths, while_rewriting
-from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
+from proto.shipped_pb2 import (
+    FolderLayout,
+    FolderOwner,
+    FolderRecord,
+    KeptFile,
+    LostFile,
+    ProjectFacts,
+    ShippedEntry,
+    ShippedTree,
+    VolumeDifferences,
+)
+from proto.storage_pb2 import FoundVolume
+from storage import project_record
+from storage.beneath import opened_file, opened_folder, opened_top, split
+from storage.errors import InvalidMount, VolumeFull
+from storage.file_trash import keep_files
+from storage.project_apply import apply
+from storage.project_databases import VolumeDatabases
+from storage.project_rules import Selection, note_removals, paths_to_read, select
+from storage.project_sync_plan import (
+    Entries,
+    Update,
+    after_interruption,
+    entries_of,
+    plan_update,
+    same_content,
+    spare_paths,
+    while_updating,
+)
+from storage.project_writes import may_equal, written_folders
+from storage.trees import is_empty, read_all, read_at
 
-log = logging.getLogger(__name__)
-
-RECORD = "shipped.pb"
 KEPT_REPORTED_MAX = 100
+_IMPORTED = "imported"  # placeholder for a record's digest
+_FACTS_BYTES_MAX = 64 << 20
 
 
-def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
-    """Returns the conflicts that an update to the files in `tree` would have."""
-    last_tree = _recorded_tree(data)
-    if last_tree.digest == tree.digest or not data.is_dir():
-        return []
+@dataclass(frozen=True)
+class _Plan:
+    record: FolderRecord  # as it is now
+    selection: Selection
+    update: Update
+    present: Entries
+
+    @property
+    def replaced(self) -> list[ShippedEntry]:
+        """Returns the recorded files that the update replaces or removes, unless Git has them."""
+        after = self.selection.after
+        changed = (self.selection.before.get(path) for path in sorted({entry.path for entry in self.update.changes}))
+        return [
+            old
+            for old in changed
+            if old is not None and old.kind != ShippedEntry.KIND_FOLDER and not old.committed
+            if old.path not in after or not same_content(self.present[old.path], after[old.path])
+        ]
+
+
+def compare(data: Path, tree: ShippedTree) -> VolumeDifferences:
+    """Returns what an update to `tree` would do, or only the volume's record if `tree` has no digest.
+
+    That the app has written is remembered from now on. Raises InvalidMount or OSError.
+    """
+    if not all(map(is_relative, entries_of(tree))):
+        raise InvalidMount("a path of the project's files leads out of their folder")
+    stored = project_record.read(data)
+    if not data.is_dir() or (not stored.digest and is_empty(data)):
+        return VolumeDifferences(change_count=len(tree.entries))
+    differences = VolumeDifferences(record=stored)
+    if tree.digest in ("", stored.digest) and not tree.HasField("facts"):
+        differences.record.ClearField("entries")
+        return differences
     with opened_top(data) as root:
-        return _plan(root, last_tree, tree).kept
+        record = _observe(root, stored, tree.facts.layout)
+        if tree.digest and tree.digest != stored.digest:
+            plan = _plan(root, record, tree)
+            differences.kept.extend(plan.update.kept)
+            differences.change_count = len(plan.update.changes) + _changes_tracking(plan)
+            differences.lost.extend(_lost_files(root, plan))
+    if stored.digest and (record.written, len(record.entries)) != (stored.written, len(stored.entries)):
+        with suppress(OSError):  # a full disk must not keep a deploy from learning what is there
+            project_record.write(data, record)
+    differences.record.CopyFrom(record)
+    if tree.digest:
+        differences.record.ClearField("entries")
+    return differences
 
 
-def update_from_project(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
-    """Updates the volume from the folder `files`, and returns the conflicting files that it keeps.
+def update_from_project(
+    data: Path,
+    files: Path,
+    digest: str,
+    mounted: Collection[bytes] = (),
+    note: FoundVolume | None = None,
+    owner: FolderOwner | None = None,
+) -> list[KeptFile]:
+    """Updates the volume from the folder `files`, and returns the differences that it leaves.
 
     `mounted` lists the subpaths that tasks have mounted. They are never removed or replaced, or a later task would get
-    a different file than the running ones. Raises VolumeFull or OSError.
+    a different file than the running ones. Files that it replaces go to the trash with `note`, if the volume has a
+    trash. If the container starts as root, it may go on as any user, so a new volume's files keep `owner`. Raises
+    InvalidMount, VolumeFull or OSError.
     """
-    last_tree = _recorded_tree(data)
-    if last_tree.digest == digest:
+    stored = project_record.read(data)
+    if stored.digest == digest:
         return []
+    is_new = stored.needs_owner or (not stored.digest and is_empty(data))
+    if is_new and owner is not None and not _container_user(files).st_uid:
+        stored.owner.CopyFrom(owner)
     try:
         with opened_top(data) as root, opened_top(files) as source:
-            tree = ShippedTree(digest=digest, entries=read_all(source))
-            update = spare_paths(_plan(root, last_tree, tree), read_at(root, mounted))
-            if not last_tree.digest and is_empty(data):
-                root_entry = tree.entries[0]
-                os.fchown(root, root_entry.uid, root_entry.gid)
-                os.fchmod(root, root_entry.mode)
-            if update.rewrite:
-                _record(data, while_rewriting(last_tree, update.rewrite))
-            for entry in update.remove:
-                _remove(root, entry)
-            obstructed_entries = [entry for entry in update.write if not _write(root, source, entry)]
-            obstructed_entries += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
-            changed = (*update.remove, *update.write)
-            for folders in {(), *(tuple(split(entry.path)[0]) for entry in changed)}:
-                with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
-                    durable.sync(Path(f"/proc/self/fd/{folder}"))
-        _record(data, tree)
+            tree = _read_tree(files, source, digest, stored)
+            if is_new:
+                _set_first_owners(root, files, stored, tree.entries[0])
+            elif not stored.digest:  # data from a backup: what equals the project's files is not the app's work
+                present = read_at(root, entries_of(tree))
+                stored.entries.extend(
+                    new for new in tree.entries if same_content(new, present.get(new.path, ShippedEntry()))
+                )
+            plan = _plan(root, _observe(root, stored, tree.facts.layout), tree, mounted)
+            paths, in_place = [old.path for old in plan.replaced], {entry.path for entry in plan.update.rewrite}
+            has_entry = note is not None and keep_files(data, paths, note, in_place)
+            if plan.update.changes:
+                project_record.write(data, while_updating(plan.record, plan.update))
+            obstructed = apply(root, source, plan.update, plan.present)
+        kept = plan.update.kept + [KeptFile(path=path, reason=KeptFile.REASON_CHANGED) for path in obstructed]
+        project_record.write(data, _next_record(plan, tree, kept, note.trash.id if note and has_entry else ""))
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise VolumeFull(data) from None
         raise
-    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in obstructed_entries]
+    return kept
 
 
-def last_shipped_tree(data: Path) -> ShippedTree:
-    """Returns the tree that was last shipped to the volume. Its digest is empty if there was none."""
-    return _recorded_tree(data)
+def record_import(data: Path, files: Path) -> None:
+    """Records the folder `files` as the volume's first files. Call it before they become its data."""
+    with opened_top(files) as root:
+        entries = [*itertools.islice(read_all(root), FOLDER_FILES_MAX + 1)]
+    project_record.write(data, FolderRecord(digest=_IMPORTED, entries=entries, imported=True, needs_owner=True))
+
+
+def restore_owner(data: Path) -> None:
+    """Gives a new volume's folder the owner of the project's again, if the image's files have made it root's."""
+    if (record := project_record.read(data)).HasField("owner"):
+        with opened_top(data) as root:
+            if not (info := os.fstat(root)).st_uid:
+                os.fchown(root, record.owner.uid, record.owner.gid)
+                os.fchmod(root, record.owner.mode or info.st_mode)
 
 
 def names_of(kept: Iterable[KeptFile]) -> str:
@@ -86,83 +176,105 @@ def names_of(kept: Iterable[KeptFile]) -> str:
     return ", ".join(os.fsdecode(file.path) for file in list(kept)[:KEPT_REPORTED_MAX])
 
 
-def _plan(root: int, old_tree: ShippedTree, new_tree: ShippedTree) -> Update:
-    old = entries_of(old_tree)
-    new = entries_of(new_tree)
-    return plan_update(old, read_at(root, old.keys() | new.keys()), new)
+def _observe(root: int, stored: FolderRecord, layout: FolderLayout) -> FolderRecord:
+    """Returns the record with what an interrupted update has done, and with the folders that the app has written to."""
+    record = deepcopy(stored)
+    if record.incoming:
+        entries = after_interruption(stored, read_at(root, {entry.path for entry in stored.incoming}))
+        del record.entries[:], record.incoming[:]
+        record.entries.extend(entries)
+    old_folders = {*stored.layout.folders}
+    record.layout.CopyFrom(joined_layout(stored.layout, layout))
+    record.written.extend(  # nothing says which part of a folder the app has written to
+        folder for folder in {*layout.folders} - old_folders if mounted_folder_of(folder, old_folders) in stored.written
+    )
+    record.written[:] = sorted(written_folders(root, record))
+    return record
 
 
-def _recorded_tree(data: Path) -> ShippedTree:
-    try:
-        return ShippedTree.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
-    except NotFound:
-        return ShippedTree()
-    except (DecodeError, InvalidMount):
-        log.warning("%s cannot be read: every file in %s counts as changed", RECORD, data)
-        return ShippedTree()
+def _plan(root: int, record: FolderRecord, tree: ShippedTree, mounted: Collection[bytes] = ()) -> _Plan:
+    """Plans the update, and notes in `record` which of its files are gone."""
+    old, new, paths = entries_of(record), entries_of(tree), paths_to_read(record, tree)
+    present = read_at(root, paths, lambda file: may_equal(file, [old.get(file.path), new.get(file.path)]))
+    note_removals(record, (paths & old.keys()) - present.keys(), new)
+    selection = select(record, tree, present, VolumeDatabases(root, old, new))
+    update = spare_paths(
+        plan_update(selection.before, present, selection.after), read_at(root, mounted, lambda _: False)
+    )
+    update.kept = sorted([*update.kept, *selection.kept], key=lambda file: file.path)
+    return _Plan(record, selection, update, present)
 
 
-def _record(data: Path, tree: ShippedTree) -> None:
-    durable.write(data.with_name(RECORD), tree.SerializeToString())
+def _changes_tracking(plan: _Plan) -> bool:
+    """Returns whether Git has begun or ceased to track a file. The record needs that for the file's removal."""
+    entries_after = plan.selection.after | plan.selection.retained
+    tracked_before = {path for path, entry in entries_of(plan.record).items() if entry.tracked}
+    tracked_after = {path for path, entry in entries_after.items() if entry.tracked}
+    return plan.record.has_facts and tracked_before != tracked_after
 
 
-def _remove(root: int, entry: ShippedEntry) -> None:
-    folders, name = split(entry.path)
-    with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
-        if entry.kind != ShippedEntry.KIND_FOLDER:
-            erase.unwritten_file(folder, name)
-            return
-        with suppress(OSError):  # the app has put its own files in the folder
-            os.rmdir(name, dir_fd=folder)
+def _lost_files(root: int, plan: _Plan) -> Iterable[LostFile]:
+    for old in plan.replaced:
+        new = plan.selection.after.get(old.path)
+        is_tracked = old.tracked or (new is not None and new.tracked)
+        if plan.record.has_facts or not is_tracked:  # an older record does not say what was committed
+            yield LostFile(path=old.path, removed=new is None, git_id=_git_id(root, old.path) if is_tracked else "")
 
 
-def _write(root: int, source: int, entry: ShippedEntry, in_place: bool = False) -> bool:
-    """Writes one entry. Returns False if something that the app has created meanwhile is in the way."""
-    folders, name = split(entry.path)
-    try:
-        with opened_folder(root, folders) as folder:
-            if entry.kind == ShippedEntry.KIND_FOLDER:
-                with suppress(FileExistsError):
-                    os.mkdir(name, 0o700, dir_fd=folder)
-                with opened_folder(folder, [name]) as new_folder:
-                    os.fchown(new_folder, entry.uid, entry.gid)
-                    os.fchmod(new_folder, entry.mode)
-            elif entry.kind == ShippedEntry.KIND_LINK:
-                with temporary_name(folder, name) as temporary:
-                    os.symlink(entry.content, temporary, dir_fd=folder)
-                    os.chown(temporary, entry.uid, entry.gid, dir_fd=folder, follow_symlinks=False)
-            elif in_place:
-                _rewrite(source, folder, name, entry)
-            else:
-                with temporary_name(folder, name) as temporary:
-                    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-                    _copy(source, entry, os.open(temporary, flags, 0o600, dir_fd=folder))
-    except (FileNotFoundError, NotADirectoryError, IsADirectoryError, FileExistsError):
-        return False
-    return True
+def _git_id(root: int, path: bytes) -> str:
+    folders, name = split(path)
+    with suppress(OSError), opened_folder(root, folders) as folder, opened_file(folder, name) as file:
+        header = b"blob %d\0" % os.fstat(file.fileno()).st_size
+        return hashlib.file_digest(file, lambda: hashlib.sha1(header, usedforsecurity=False)).hexdigest()
+    return ""
 
 
-def _rewrite(source: int, folder: int, name: bytes, entry: ShippedEntry) -> None:
-    path_descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-    try:
-        if not stat.S_ISREG(os.fstat(path_descriptor).st_mode):
-            raise FileExistsError(name)
-        _copy(source, entry, os.open(f"/proc/self/fd/{path_descriptor}", os.O_WRONLY | os.O_CLOEXEC))
-    finally:
-        os.close(path_descriptor)
+def _next_record(plan: _Plan, tree: ShippedTree, kept: list[KeptFile], trash_id: str) -> FolderRecord:
+    selection = plan.selection
+    # Past the limit, files that stay are forgotten. They then count as the app's.
+    retained = selection.retained if len(selection.retained) <= FOLDER_FILES_MAX else {}
+    entries = retained | selection.after
+    record = deepcopy(plan.record)
+    del record.entries[:], record.left_alone[:]
+    record.digest = tree.digest
+    record.entries.extend(entries[path] for path in sorted(entries))
+    record.differs = bool(selection.retained or selection.kept or tree.facts.withheld)
+    record.has_facts |= tree.HasField("facts")
+    record.has_git |= tree.HasField("facts") and tree.facts.git != ProjectFacts.GIT_NONE
+    record.left_alone.extend([file for file in kept if file.reason != KeptFile.REASON_NOT_REMOVED][:KEPT_REPORTED_MAX])
+    record.trash_id = trash_id
+    return record
 
 
-def _copy(source: int, entry: ShippedEntry, target: int) -> None:
-    """Copies a file with its attributes to `target`, and closes that descriptor."""
-    parents, name = split(entry.path)
-    with os.fdopen(target, "wb") as copy, opened_folder(source, parents) as folder:
-        descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-        with os.fdopen(descriptor, "rb", buffering=0) as file:
-            while data := file.read(CHUNK_BYTES):
-                copy.write(data)
-            copy.truncate()
-            os.fchown(target, entry.uid, entry.gid)
-            os.fchmod(target, stat.S_IMODE(entry.mode))  # after chown, which clears setuid and setgid
-            info = os.fstat(descriptor)
-            os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
-            os.fsync(target)
+def _read_tree(files: Path, source: int, digest: str, record: FolderRecord) -> ShippedTree:
+    tree = ShippedTree(digest=digest, entries=read_all(source))
+    with opened_top(files.parent) as folder, suppress(FileNotFoundError), opened_file(folder, FACTS.encode()) as file:
+        try:
+            tree.facts.MergeFromString(file.read(_FACTS_BYTES_MAX))
+        except DecodeError:
+            raise InvalidMount(f"the files {digest} have a damaged description") from None
+    for entry in tree.entries:
+        if record.HasField("owner") and not entry.uid:
+            entry.uid, entry.gid = record.owner.uid, record.owner.gid
+    return tree
+
+
+def _container_user(files: Path) -> os.stat_result:
+    """Returns the status of a file that was unpacked for the container's user: the facts, or an empty folder."""
+    return (facts if (facts := files.with_name(FACTS)).exists() else files).lstat()
+
+
+def _set_first_owners(root: int, files: Path, record: FolderRecord, top: ShippedEntry) -> None:
+    """Gives a new volume the attributes of the project's folder, and imported files the owner that a deploy's have."""
+    if not record.needs_owner:
+        os.fchown(root, top.uid, top.gid)
+        os.fchmod(root, record.owner.mode or top.mode)
+        return
+    user = _container_user(files)
+    uid, gid = (record.owner.uid, record.owner.gid) if record.HasField("owner") else (user.st_uid, user.st_gid)
+    for entry in (entry for entry in record.entries if entry.uid == OWNER_ID):
+        folders, name = split(entry.path or b".")
+        with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
+            os.chown(name, uid, gid, dir_fd=folder, follow_symlinks=False)
+    durable.sync_file_system(Path(f"/proc/self/fd/{root}"))
+    record.needs_owner = False

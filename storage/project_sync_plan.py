@@ -7,13 +7,15 @@ previously shipped files, the volume's current files and the newly shipped files
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
+from copy import deepcopy
 from dataclasses import dataclass, field
 
-from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
+from proto.formats.project_folders import parents_of
+from proto.shipped_pb2 import FolderRecord, KeptFile, ShippedEntry, ShippedTree
 
 Entries = Mapping[bytes, ShippedEntry]
-_REWRITING = "rewriting"  # placeholder for a tree's digest, and for the content of a file that may be half written
+_UPDATING = "rewriting"  # placeholder for a record's digest, and for the content of a file that may be half written
 
 
 @dataclass
@@ -25,8 +27,12 @@ class Update:
     rewrite: list[ShippedEntry] = field(default_factory=list)  # files that must keep their inode
     kept: list[KeptFile] = field(default_factory=list)  # conflicts, which are left as they are
 
+    @property
+    def changes(self) -> list[ShippedEntry]:
+        return [*self.remove, *self.write, *self.rewrite]
 
-def entries_of(tree: ShippedTree) -> dict[bytes, ShippedEntry]:
+
+def entries_of(tree: ShippedTree | FolderRecord) -> dict[bytes, ShippedEntry]:
     """Returns the entries by path, without the root."""
     return {entry.path: entry for entry in tree.entries if entry.path}
 
@@ -42,9 +48,9 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
         old = before.get(path)
         current = present.get(path)
         new = after.get(path)
-        if old is not None and current is not None and old.content == _REWRITING.encode() and old.kind == current.kind:
+        if old is not None and current is not None and is_half_written(old) and old.kind == current.kind:
             old = current  # an interrupted update changed it, not the app
-        if any(parent in conflicting_folders for parent in _parent_paths(path)):
+        if any(parent in conflicting_folders for parent in parents_of(path)):
             if new is not None and (old is None or not same_content(old, new)):
                 update.kept.append(KeptFile(path=path, reason=KeptFile.REASON_REMOVED_BY_APP))
             continue
@@ -61,7 +67,7 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
 
 def spare_paths(update: Update, mounted: Collection[bytes]) -> Update:
     """Returns an update that neither removes nor replaces these existing paths or their parents."""
-    pinned = {*mounted, *(parent for path in mounted for parent in _parent_paths(path))}
+    pinned = {*mounted, *(parent for path in mounted for parent in parents_of(path))}
     spared_paths = {entry.path for entry in update.remove} & pinned
     result = Update([entry for entry in update.remove if entry.path not in spared_paths], kept=[*update.kept])
     for entry in update.write:
@@ -74,10 +80,34 @@ def spare_paths(update: Update, mounted: Collection[bytes]) -> Update:
     return result
 
 
-def while_rewriting(before: ShippedTree, files: Iterable[ShippedEntry]) -> ShippedTree:
-    """Returns the record that lets the next update repair these files if this one is interrupted."""
-    marked = {file.path: ShippedEntry(path=file.path, kind=file.kind, content=_REWRITING.encode()) for file in files}
-    return ShippedTree(digest=_REWRITING, entries=[marked.get(entry.path, entry) for entry in before.entries])
+def while_updating(before: FolderRecord, update: Update) -> FolderRecord:
+    """Returns the record that tells this update's changes from the app's, should it be interrupted."""
+    marked = {
+        file.path: ShippedEntry(path=file.path, kind=file.kind, content=_UPDATING.encode(), tracked=file.tracked)
+        for file in update.rewrite
+    }
+    record = deepcopy(before)
+    record.digest = _UPDATING
+    del record.entries[:]
+    record.entries.extend(marked.get(entry.path, entry) for entry in before.entries)
+    record.incoming.extend([*(ShippedEntry(path=entry.path) for entry in update.remove), *update.write])
+    return record
+
+
+def after_interruption(record: FolderRecord, present: Entries) -> list[ShippedEntry]:
+    """Returns the record's entries with the part of `incoming` that was applied. `present` is at those paths."""
+    entries = entries_of(record)
+    for entry in record.incoming:
+        current = present.get(entry.path)
+        if current is None and not entry.kind:
+            entries.pop(entry.path, None)
+        elif current is not None and entry.kind and same_content(current, entry):
+            entries[entry.path] = entry
+    return [entries[path] for path in sorted(entries)]
+
+
+def is_half_written(recorded: ShippedEntry) -> bool:
+    return recorded.content == _UPDATING.encode()
 
 
 def _remove(update: Update, old: ShippedEntry, current: ShippedEntry) -> None:
@@ -117,11 +147,6 @@ def same_content(first: ShippedEntry, second: ShippedEntry) -> bool:
 
 def with_attributes(entry: ShippedEntry, current: ShippedEntry, mode: int) -> ShippedEntry:
     """Returns `entry` with the owner of `current` and this mode."""
-    return ShippedEntry(
-        path=entry.path, kind=entry.kind, content=entry.content, mode=mode, uid=current.uid, gid=current.gid
-    )
-
-
-def _parent_paths(path: bytes) -> Iterable[bytes]:
-    parts = path.split(b"/")
-    return (b"/".join(parts[:count]) for count in range(1, len(parts)))
+    changed = deepcopy(entry)
+    changed.mode, changed.uid, changed.gid = mode, current.uid, current.gid
+    return changed

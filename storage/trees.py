@@ -16,10 +16,11 @@ from pathlib import Path
 from proto.formats.tar_in import Incoming, Unpacking
 from proto.formats.tar_out import same_owner
 from proto.shipped_pb2 import ShippedEntry
-from storage.beneath import open_folder, opened_folder, opened_top, split
+from storage.beneath import open_folder, opened_file, opened_folder, opened_top, split
 
 CHUNK_BYTES = 128 << 10
 MEASURED_FILES_MAX = 1_000_000
+NeedsHash = Callable[[ShippedEntry], bool]
 
 
 def is_empty(folder: Path) -> bool:
@@ -88,21 +89,36 @@ def read_all(root: int) -> Iterator[ShippedEntry]:
     yield from _entries_below(root, b"")
 
 
-def read_at(root: int, paths: Iterable[bytes]) -> dict[bytes, ShippedEntry]:
+def read_at(root: int, paths: Iterable[bytes], needs_hash: NeedsHash | None = None) -> dict[bytes, ShippedEntry]:
     """Returns the entries at these paths, omitting those that are missing or whose parents are not folders."""
     entries = {}
     for path in paths:
         folders, name = split(path)
         try:
             with opened_folder(root, folders) as folder:
-                entries[path] = entry_at(folder, name, path)
+                entries[path] = entry_at(folder, name, path, needs_hash)
         except (FileNotFoundError, NotADirectoryError):
             continue
     return entries
 
 
-def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
-    """Describes one name in a folder. A special file gets no kind. Raises OSError."""
+def read_head(root: int, path: bytes, count: int) -> bytes:
+    """Returns the first bytes of a regular file, and b"" for any other path."""
+    folders, name = split(path)
+    with (
+        suppress(FileNotFoundError, NotADirectoryError),
+        opened_folder(root, folders) as folder,
+        opened_file(folder, name) as file,
+    ):
+        return file.read(count)
+    return b""
+
+
+def entry_at(folder: int, name: bytes, path: bytes, needs_hash: NeedsHash | None = None) -> ShippedEntry:
+    """Describes one name in a folder. A special file gets no kind, and a file that needs no hash no content.
+
+    Raises OSError.
+    """
     info = os.stat(name, dir_fd=folder, follow_symlinks=False)
     entry = ShippedEntry(path=path, mode=stat.S_IMODE(info.st_mode), uid=info.st_uid, gid=info.st_gid)
     if stat.S_ISDIR(info.st_mode):
@@ -112,7 +128,9 @@ def entry_at(folder: int, name: bytes, path: bytes) -> ShippedEntry:
         entry.content = os.readlink(name, dir_fd=folder)
     elif stat.S_ISREG(info.st_mode):
         entry.kind = ShippedEntry.KIND_FILE
-        entry.content = _hash_file(folder, name)
+        entry.size_bytes = info.st_size
+        entry.modified_unix_ns = min(max(info.st_mtime_ns, 1), 2**63 - 1)
+        entry.content = _hash_file(folder, name) if needs_hash is None or needs_hash(entry) else b""
     return entry
 
 
@@ -129,9 +147,5 @@ def _entries_below(folder: int, path: bytes) -> Iterator[ShippedEntry]:
 
 
 def _hash_file(folder: int, name: bytes) -> bytes:
-    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=folder)
-    digest = hashlib.sha256()
-    with os.fdopen(descriptor, "rb", buffering=0) as file:
-        while data := file.read(CHUNK_BYTES):
-            digest.update(data)
-    return digest.digest()
+    with opened_file(folder, name) as file:
+        return hashlib.file_digest(file, "sha256").digest()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from proto.process import clock
 from proto.shipped_pb2 import ShippedEntry
-from storage import project_sync
+from storage import project_record
 from storage.beneath import opened_folder
 from storage.project_sync_plan import entries_of, same_content
 from storage.trees import read_all
@@ -23,8 +23,9 @@ Signature = tuple[tuple[bytes, int, int, int], ...]  # the path, inode, ctime an
 
 @dataclass
 class _CachedRecord:
-    record_version: tuple[int, int]  # inode and mtime of project_sync.RECORD
+    record_version: tuple[int, int]  # inode and mtime of project_record.RECORD
     expected: dict[bytes, ShippedEntry]
+    is_complete: bool  # the files of the last deploy are all that deploys have put there
     signature: Signature | None = None
     unchanged: bool = False
     checked_s: float = 0.0
@@ -40,19 +41,23 @@ class Unchanged:
         """Returns whether the volume is known to be unchanged. Blocking."""
         now_s = clock.monotonic_s() if now_s is None else now_s
         try:
-            record = data.with_name(project_sync.RECORD).stat()
+            record = data.with_name(project_record.RECORD).stat()
         except OSError:  # it has no project files, or is gone
             self._cache.pop(data, None)
             return False
         record_version = record.st_ino, record.st_mtime_ns
         cached = self._cache.get(data)
         if cached is None or cached.record_version != record_version:
-            cached = self._cache[data] = _CachedRecord(record_version, entries_of(project_sync.last_shipped_tree(data)))
+            stored = project_record.read(data)
+            is_complete = bool(stored.digest) and not (stored.differs or stored.imported or stored.incoming)
+            cached = self._cache[data] = _CachedRecord(
+                record_version, entries_of(stored) if is_complete else {}, is_complete
+            )
         elif not cached.unchanged and now_s < cached.checked_s + CHANGED_AGAIN_S:
             return False
         cached.checked_s = now_s
         try:
-            cached.unchanged = self._compare(data, cached)
+            cached.unchanged = cached.is_complete and self._compare(data, cached)
         except OSError:  # it is being modified
             cached.unchanged = False
             cached.signature = None

@@ -18,8 +18,8 @@ from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
 from proto.storage_pb2 import FoundVolume
-from storage import erase, initial_files, population, project_sync, trash
-from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, opened_folder, opened_top, rename_with
+from storage import erase, initial_files, population, project_record, trash
+from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, exchange, opened_folder, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
 from storage.sqlite import pairing
@@ -35,6 +35,11 @@ def make_beside(path: Path) -> Path:
     population.finish(path)
     clean_up(path)
     _staging_path(path).mkdir(mode=0o700)
+    return _staging_path(path) / _ROOT
+
+
+def unpacked(path: Path) -> Path:
+    """Returns the folder of the new data, until they are put in place."""
     return _staging_path(path) / _ROOT
 
 
@@ -133,8 +138,7 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
             del names[0]
         name = names[0]
         if replace and _exists(old, name):
-            if not rename_with(RENAME_EXCHANGE, new, name, old, name):
-                _exchange_in_steps(new, old, name)
+            exchange(new, old, name)
             pairing.exchange_sidecars(new, old, name)
             os.fsync(old)
             return 0
@@ -142,13 +146,6 @@ def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
     if not added_count:
         raise StorageFailure(f"it has {relative} already; use --replace to overwrite that")
     return existing_count
-
-
-def _exchange_in_steps(new: int, old: int, name: bytes) -> None:
-    temporary = os.urandom(8).hex()
-    os.rename(name, temporary, src_dir_fd=new, dst_dir_fd=new)
-    os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)
-    os.rename(temporary, name, src_dir_fd=new, dst_dir_fd=old)
 
 
 def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
@@ -223,7 +220,7 @@ def trash_replaced(path: Path) -> None:
     if not note.trash.path:
         erase.record(path.with_name(initial_files.RECORD))
         with suppress(FileNotFoundError):
-            os.link(path.with_name(project_sync.RECORD), staging / project_sync.RECORD, follow_symlinks=False)
+            os.link(path.with_name(project_record.RECORD), staging / project_record.RECORD, follow_symlinks=False)
     trash.put_beside(staging, note)
 
 

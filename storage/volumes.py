@@ -12,8 +12,8 @@ import json
 import logging
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -23,8 +23,9 @@ import trio
 from proto.objects_pb2 import Mount
 from proto.process import durable
 from proto.process.umask import usual_umask
-from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
-from storage import erase, initial_files, mount_plan, population, project_sync, volume_import
+from proto.shipped_pb2 import ShippedFiles, ShippedTree, VolumeDifferences
+from proto.storage_pb2 import FoundVolume
+from storage import erase, initial_files, mount_plan, population, project_record, project_sync, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless
 from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageFailure
@@ -40,6 +41,8 @@ log = logging.getLogger(__name__)
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 _REMOTE = ".remote"
 REMOTE_S_MAX = 30.0
+# Surrounds an update of a volume's project files, by volume id. It yields the note for what goes to the trash.
+ReplacingFiles = Callable[[str], AbstractAsyncContextManager[FoundVolume | None]]
 
 
 @dataclass(frozen=True)
@@ -87,6 +90,7 @@ class LocalVolumes:
         self._create_lock = trio.Lock()  # tasks that share a volume are prepared concurrently
         self._project_files_lock = trio.Lock()  # for the same reason
         self._change_detector = Unchanged()
+        self.replacing_files: ReplacingFiles = lambda _: nullcontext()
 
     async def ensure(self, volume_id: str, app: str, name: str) -> Path:
         """Creates the volume if it is missing, and returns the folder that tasks mount."""
@@ -98,10 +102,10 @@ class LocalVolumes:
             raise InvalidMount(f"{volume_id!r} is no id of a volume")
         return self._folder / volume_id / "data"
 
-    async def compare(self, volume_id: str, tree: ShippedTree) -> Sequence[KeptFile]:
-        """Returns the conflicting files that an update to `tree` would keep. Raises InvalidMount or OSError."""
+    async def compare(self, data: Path, tree: ShippedTree) -> VolumeDifferences:
+        """Returns what an update of a volume's data to `tree` would do. Raises InvalidMount or OSError."""
         async with self._project_files_lock:
-            return await trio.to_thread.run_sync(project_sync.compare, self.path(volume_id), tree)
+            return await trio.to_thread.run_sync(project_sync.compare, data, tree)
 
     async def unchanged(self, volume_ids: Iterable[str]) -> Sequence[str]:
         """Returns the ids of the volumes that still equal their project files."""
@@ -190,7 +194,10 @@ class LocalVolumes:
                 await trio.to_thread.run_sync(population.finish, path)
                 if need.digest:
                     mounted = (subpaths or {}).get(volume.id, ())
-                    await self._update_project_files(volume, path, (files or {})[need.digest], need.digest, mounted)
+                    await self._update_project_files(volume, path, (files or {})[need.digest], need, mounted)
+                elif need.name:
+                    async with self._project_files_lock:
+                        await trio.to_thread.run_sync(project_record.note_other_origin, path)
                 prepared.append(await trio.to_thread.run_sync(_volume_mount, path, need))
         return prepared
 
@@ -243,15 +250,14 @@ class LocalVolumes:
         ]
 
     async def _update_project_files(
-        self, volume: LocalVolume, path: Path, files: Path, digest: str, mounted: Iterable[str]
+        self, volume: LocalVolume, path: Path, files: Path, need: mount_plan.VolumeNeed, mounted: Iterable[str]
     ) -> None:
-        async with self._project_files_lock:
-            conflicts = await trio.to_thread.run_sync(
-                project_sync.update_from_project, path, files, digest, [*map(os.fsencode, mounted)]
-            )
-        if conflicts:
-            names = project_sync.names_of(conflicts)
-            log.warning("volume %s of app %s keeps what the app has changed: %s", volume.name, volume.app, names)
+        update = partial(project_sync.update_from_project, path, files, need.digest, [*map(os.fsencode, mounted)])
+        async with self._project_files_lock, self.replacing_files(volume.id) as note:
+            kept = await trio.to_thread.run_sync(update, note, need.owner)
+        if kept:
+            names = project_sync.names_of(kept)
+            log.warning("volume %s of app %s differs from the project in: %s", volume.name, volume.app, names)
 
     def _volume(
         self, task_id: str, app: str, need: mount_plan.VolumeNeed, volume_ids: Mapping[str, str], inherited_id: str

@@ -21,7 +21,7 @@ from proto.objects_pb2 import Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.trash_pb2 import ListTrashRequest, TrashEntry
 from spec.volumes.storage import CSI, DEFAULT_POOL, MEMORY, full_name
-from spec.volumes.trash import KEPT_DAYS, can_be_kept, in_trash, undo_command
+from spec.volumes.trash import KEPT_DAYS, SOME_FILES, can_be_kept, in_trash, undo_command
 
 FREE_SHARE_MIN = 0.15  # with less free space, a disk counts as nearly full
 
@@ -72,4 +72,6 @@ def list_trash(cluster: Cluster, app: str = "") -> Sequence[TrashEntry]:
 def origin_of(entry: TrashEntry) -> str:
     """Formats the volume, and the path or snapshot if any, that a trash entry came from."""
     name = f"{entry.app}/{entry.volume}".removeprefix("/")
+    if entry.path == SOME_FILES:
+        return f"{name} (some files)"
     return f"{name}:{entry.path}" if entry.path else f"{name} ({entry.snapshot})" if entry.snapshot else name

@@ -102,7 +102,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
         },
         view_listeners=[host_volumes.changed, data_guard.changed, trash.changed],
         host_handlers=[
-            VolumesApi(parts.voter, local_volumes, parts.serving, parts.imports),
+            VolumesApi(parts.voter, parts.project_folders, parts.serving, parts.imports),
             CoveredFileSearch(host_volumes.host, local_volumes, parts.runtime),
         ],
         metrics=[partial(volume_metrics, host_volumes.host)],

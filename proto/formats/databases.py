@@ -57,20 +57,21 @@ class Databases:
     def __init__(self, read: Callable[[bytes], bytes]) -> None:
         """`read` returns the first HEAD_BYTES of a regular file, and b"" for any other path."""
         self._read = read
-        self._is_in_database = dict[bytes, bool]()  # by folder
+        self._markers = dict[bytes, bytes]()  # by folder
 
-    def is_in_folder(self, path: bytes) -> bool:
-        """Returns whether the path is, or lies in, the data folder of a database. It need not exist."""
-        if path not in self._is_in_database:
-            prefix = path + b"/" if path else b""
-            self._is_in_database[path] = (bool(path) and self.is_in_folder(path.rpartition(b"/")[0])) or any(
-                pattern.match(self._read(prefix + name)) for name, pattern in _FOLDER_MARKERS.items()
+    def marker_of(self, folder: bytes) -> bytes:
+        """Returns the file that marks this folder, or one above it, as a database's; b"" if there is none."""
+        if folder not in self._markers:
+            prefix = folder + b"/" if folder else b""
+            own = (
+                prefix + name for name, pattern in _FOLDER_MARKERS.items() if pattern.match(self._read(prefix + name))
             )
-        return self._is_in_database[path]
+            self._markers[folder] = (folder and self.marker_of(folder.rpartition(b"/")[0])) or next(own, b"")
+        return self._markers[folder]
 
     def files_of(self, path: bytes) -> list[bytes]:
-        """Returns all possible paths of the single-file database that the path belongs to, or none."""
-        for main in (path, *(path.removesuffix(suffix) for suffix in _COMPANIONS if path.endswith(suffix))):
+        """Returns all possible paths of the single-file database that the path belongs to, its main file first."""
+        for main in (*(path.removesuffix(suffix) for suffix in _COMPANIONS if path.endswith(suffix)), path):
             paths = [main, *(main + suffix for suffix in _COMPANIONS)]
             if any(_FILE_SIGNATURES.match(self._read(each)) for each in paths):
                 return paths

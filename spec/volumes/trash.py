@@ -18,6 +18,7 @@ from spec.volumes.storage import DEFAULT_POOL, IMAGE, LOCAL, driver_of
 DAY_MS = 86_400_000
 KEPT_DAYS = 7
 NEVER_UNIX_MS = 1 << 52
+SOME_FILES = "."  # as the path of an entry: it has single files of the volume, and a restore leaves all others alone
 REMOVAL_CHARACTERS = 8  # length of the part of an entry's id before the dash, which identifies the removal
 PART_CHARACTERS = 6  # length of the part after the dash, which identifies the volume
 
@@ -50,6 +51,7 @@ TERMS = {
     Trashed.CAUSE_SERVICE_REMOVED: Terms("service removed", eviction=Eviction.LAST),
     Trashed.CAUSE_LEFT_BEHIND: Terms("left behind", eviction=Eviction.LAST),
     Trashed.CAUSE_MOUNT_ADDED: Terms("mount added", eviction=Eviction.LAST),
+    Trashed.CAUSE_DEPLOYED: Terms("replaced by a deploy", eviction=Eviction.LAST),
     Trashed.CAUSE_FAILOVER: Terms("failover", 30, Eviction.NEVER),
     Trashed.CAUSE_DIVERGED: Terms("diverged", 0, Eviction.NEVER),
     Trashed.CAUSE_AHEAD: Terms("newer than its volume", 0, Eviction.NEVER),

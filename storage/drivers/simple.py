@@ -14,7 +14,7 @@ import trio
 
 from proto.objects_pb2 import Volume
 from proto.process import durable
-from storage import erase, population, project_sync, volume_import
+from storage import erase, population, project_record, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import NotFound
 from storage.mount_sources import checked_folder
@@ -35,7 +35,7 @@ _INCOMING = ".incoming"
 _RECEIVED = ".received"
 # The entries of a volume's folder that move with it: the data, the list of files that a deploy uploaded into it, and a
 # pending copy of the image's files.
-CONTENT = ("data", project_sync.RECORD, population.FILLED)
+CONTENT = ("data", project_record.RECORD, population.FILLED)
 
 
 class Local(Driver):

@@ -5,14 +5,16 @@ from __future__ import annotations
 import io
 import tarfile
 
+from proto.formats.project_folders import FACTS
 from proto.formats.shipped_files import OWNER_ID, TOP
+from proto.shipped_pb2 import ProjectFacts
 from storage.project_files import Owner
 
 USER = Owner(4711, 33)
 DIGESTS = [f"sha256:{number:064x}" for number in range(4)]
 
 
-def layer(files: dict[str, str]) -> io.BytesIO:
+def layer(files: dict[str, str], facts: ProjectFacts | None = None) -> io.BytesIO:
     """As `fairway deploy` packs it; a name that ends with a slash is a folder, ">x" a link."""
     content = io.BytesIO()
     with tarfile.open(fileobj=content, mode="w") as archive:
@@ -27,5 +29,9 @@ def layer(files: dict[str, str]) -> io.BytesIO:
             else:
                 member.size = len(text)
             archive.addfile(member, io.BytesIO(text.encode()))
+        if facts is not None:
+            member = tarfile.TarInfo(FACTS)
+            member.uid, member.gid, member.size = OWNER_ID, OWNER_ID, facts.ByteSize()
+            archive.addfile(member, io.BytesIO(facts.SerializeToString()))
     content.seek(0)
     return content

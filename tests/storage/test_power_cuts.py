@@ -15,8 +15,9 @@ from cli.commands.volumes.data import _open_destination
 from lab import disk as disks
 from proto.objects_pb2 import Mount, Volume
 from proto.process import durable
+from proto.shipped_pb2 import ProjectFacts
 from proto.storage_pb2 import FoundVolume
-from storage import mount_plan, project_sync, trash, volume_import
+from storage import beneath, mount_plan, project_record, project_sync, trash, volume_import
 from storage.drivers.simple import Local
 from storage.population import populate
 from storage.project_files import ProjectFiles
@@ -28,6 +29,8 @@ from tests.storage.replication import ONE, send
 from tests.tiers import scaled
 
 pytestmark = pytest.mark.root
+
+RENAMES = ((volume_import, "rename_with"), (beneath, "rename_with"))
 
 
 @pytest.fixture(params=itertools.product([64 << 20, disks.XFS_BYTES_MIN], [False, True]), ids=str)
@@ -66,9 +69,9 @@ class PowerCut(BaseException):
     pass
 
 
-def replace_until_cut(data, relative, step_count):
-    """Imports sub/row, and stops before the sync or rename with this number. Returns whether it has ended first."""
-    volume_import.unpack_beside(data, io.BytesIO(archive(("sub/row", b"new", 0o644))))
+@contextlib.contextmanager
+def cut_before(step_count):
+    """Ends the block before the sync or rename with this number."""
     steps = itertools.count()
 
     def counted(function):
@@ -80,8 +83,15 @@ def replace_until_cut(data, relative, step_count):
         return step
 
     with pytest.MonkeyPatch.context() as patch, contextlib.suppress(PowerCut):
-        for module, name in ((os, "fsync"), (os, "rename"), (os, "replace"), (volume_import, "rename_with")):
+        for module, name in ((os, "fsync"), (os, "rename"), (os, "replace"), *RENAMES):
             patch.setattr(module, name, counted(getattr(module, name)))
+        yield
+
+
+def replace_until_cut(data, relative, step_count):
+    """Imports sub/row, and stops before the sync or rename with this number. Returns whether it has ended first."""
+    volume_import.unpack_beside(data, io.BytesIO(archive(("sub/row", b"new", 0o644))))
+    with cut_before(step_count):
         assert volume_import.keep_replaced(data, FoundVolume(id="entry", trash={"id": "a", "path": relative}))
         if relative:
             volume_import.put_path_in_place(data, relative, replace=True)
@@ -99,7 +109,8 @@ def replace_until_cut(data, relative, step_count):
 def test_replaced_data_survive_a_cut_at_each_step_of_an_import(disk, monkeypatch, relative, in_pool, exchanges):
     old, new = {"sub/row": "old"}, {"sub/row": "new"}
     if not exchanges:
-        monkeypatch.setattr(volume_import, "rename_with", lambda *_: False)
+        for module in (volume_import, beneath):
+            monkeypatch.setattr(module, "rename_with", lambda *_: False)
     for step_count in itertools.count():
         volumes = LocalVolumes(top := disk.path / str(step_count))
         data = trio.run(volumes.ensure, "v1", "shop", "data") if in_pool else top / "data"
@@ -133,14 +144,39 @@ def test_first_files_and_project_files(disk, tmp_path):
     disk.cut()
     assert texts(data) == {"sub/first": "of the image"}
     for digest, files in zip(DIGESTS, ({"a": "1", "sub/b": "1"}, {"a": "2"}), strict=False):
-        unpacked = project.unpack(digest, USER, layer(files), 0)
+        unpacked = project.unpack(digest, USER, layer(files, ProjectFacts(merges=True)), 0)
         disk.cut()
         assert texts(unpacked) == files
         needs = mount_plan.plan([Mount(kind=Mount.KIND_VOLUME, source="data", target="/a", shipped={"digest": digest})])
         trio.run(lambda: volumes.prepare("task", "shop", needs, {"data": "v1"}, files={digest: unpacked}))  # noqa: B023
         disk.cut()
         assert texts(data) == {"sub/first": "of the image", **files}
-        assert project_sync.last_shipped_tree(data).digest == digest
+        assert project_record.read(data).digest == digest
+
+
+@pytest.mark.parametrize("goes_back", scaled([False], [False, True]))
+def test_a_cut_at_each_step_of_a_deploy_loses_no_file_and_is_not_taken_for_the_apps_writing(disk, goes_back):
+    old, new = {"sub/page": "old", "gone": "photo"}, {"sub/page": "new", "added": "x"}
+    project, facts = ProjectFiles(disk.path / "project-files"), ProjectFacts(git=ProjectFacts.GIT_NONE)
+    versions = [
+        (project.unpack(DIGESTS[n], USER, layer(files, facts), 0), DIGESTS[n]) for n, files in enumerate((old, new))
+    ]
+    for step_count in itertools.count():
+        data = trio.run(LocalVolumes(top := disk.path / str(step_count)).ensure, "v1", "shop", "data")
+        project_sync.update_from_project(data, *versions[0])
+        has_ended = False
+        with cut_before(step_count):
+            project_sync.update_from_project(data, *versions[1], note=FoundVolume(id="first"))
+            has_ended = True
+        disk.cut()
+        project_sync.update_from_project(data, *versions[not goes_back], note=FoundVolume(id="second"))
+        assert {name: text for name, text in texts(data).items() if ".fairway-" not in name} == (
+            old if goes_back else new
+        )
+        kept = [texts(each / "data") for each in filter(trash.pool_note, top.iterdir())]
+        assert (goes_back or old in kept) and not project_record.read(data).written, step_count
+        if has_ended:
+            break
 
 
 def test_a_moved_volume(disk, tmp_path):

@@ -5,14 +5,16 @@ from __future__ import annotations
 import hashlib
 import os
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
+from proto.shipped_pb2 import KeptFile, ProjectFacts, ShippedEntry, ShippedTree
 from storage import project_sync
 from storage.errors import InvalidMount
 from storage.project_files import ProjectFiles, changed_names
 from storage.project_sync_plan import plan_update
+from storage.trees import read_all
 from storage.unchanged import CHANGED_AGAIN_S, Unchanged
 from tests.storage.layers import DIGESTS, USER, layer
 
@@ -67,24 +69,28 @@ def test_three_versions_of_a_file_decide(before: str, present: str, after: str, 
 
 
 class Volume:
-    """One that is given versions of a project's files."""
+    """One that is given versions of a project's files, with `seed` in the Compose file unless `facts` is changed."""
 
     def __init__(self, folder: Path) -> None:
         self.data = folder / "volume/data"
         self.data.mkdir(parents=True)
         self._files = ProjectFiles(folder / "project-files")
-        self._count = 0
+        self.facts: ProjectFacts | None = ProjectFacts(merges=True)
 
-    def follow(self, **files: str) -> list[str]:
-        """What is kept; "__" in a name stands for a slash."""
+    def unpacked(self, **files: str) -> tuple[Path, str]:
+        """Their folder and digest; "__" in a name stands for a slash."""
         named = {name.replace("__", "/"): text for name, text in files.items()}
         digest = "sha256:" + hashlib.sha256(repr(named).encode()).hexdigest()
-        unpacked = self._files.unpack(digest, USER, layer(named), 1_000_000)
-        tree = ShippedTree(digest=digest)
+        return self._files.unpack(digest, USER, layer(named, self.facts), 1_000_000), digest
+
+    def follow(self, **files: str) -> list[str]:
+        """What is kept."""
+        unpacked, digest = self.unpacked(**files)
+        tree = ShippedTree(digest=digest, facts=self.facts)
         root = os.open(unpacked, os.O_RDONLY)
-        tree.entries.extend(project_sync.read_all(root))
+        tree.entries.extend(read_all(root))
         os.close(root)
-        told = project_sync.compare(self.data, tree)
+        told = project_sync.compare(self.data, tree).kept
         kept = project_sync.update_from_project(self.data, unpacked, digest)
         assert list(told) == list(kept)  # what a plan says is what comes
         return [os.fsdecode(each.path) for each in kept]
@@ -127,6 +133,41 @@ def test_unchanged_files_follow_and_changed_ones_are_kept_and_named(volume: Volu
     assert volume.follow(a="3", b="2", sub__="", sub__c="2") == []  # told once
     assert volume.follow(a="3") == ["b"]
     assert volume.contents() == {"a": "3", "b": "app", "lost": "app", "own": "app"}
+
+
+def test_the_files_of_an_older_client_are_merged_but_remove_nothing_and_leave_databases(volume: Volume) -> None:
+    volume.facts = None
+    volume.follow(code="1", photo="1", db__="", db__PG_VERSION="15\n", db__table="1")
+    (volume.data / "log").write_text("app")
+    assert volume.follow(code="2", db__="", db__PG_VERSION="15\n", db__table="2") == ["db/table", "photo"]
+    assert volume.contents() == {"code": "2", "photo": "1", "log": "app", "db/PG_VERSION": "15\n", "db/table": "1"}
+
+
+def test_a_file_that_the_app_changes_during_an_update_stays(volume: Volume, monkeypatch: pytest.MonkeyPatch) -> None:
+    volume.follow(a="1", b="1")
+    apply = project_sync.apply
+
+    def apply_after_writes(*arguments: Any) -> list[bytes]:
+        for name in "abc":
+            (volume.data / name).write_text("app")
+        return apply(*arguments)
+
+    monkeypatch.setattr(project_sync, "apply", apply_after_writes)
+    files = volume.unpacked(a="2", c="2")
+    assert [each.path for each in project_sync.update_from_project(volume.data, *files)] == [b"a", b"c"]
+    assert volume.contents() == dict.fromkeys("abc", "app")
+
+
+def test_restored_files_that_equal_the_projects_go_on_following_it(volume: Volume) -> None:
+    volume.facts = ProjectFacts(git=ProjectFacts.GIT_NONE)
+    (volume.data / "page").write_text("1")
+    assert volume.follow(page="1") == volume.follow(page="2") == []
+    assert volume.contents() == {"page": "2"}
+
+
+def test_no_path_of_a_request_leads_out_of_the_volume(volume: Volume) -> None:
+    with pytest.raises(InvalidMount, match="leads out"):
+        project_sync.compare(volume.data, ShippedTree(digest="x", entries=[ShippedEntry(path=b"../volume.json")]))
 
 
 def test_no_link_of_the_app_leads_out_of_the_volume(volume: Volume, tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from proto.objects_pb2 import Mount
-from storage import mount_plan, population, project_sync
+from storage import mount_plan, population, project_apply
 from storage.project_files import ProjectFiles
 from storage.volumes import LocalVolumes
 from tests.storage.layers import DIGESTS, USER, layer
@@ -87,7 +87,7 @@ def test_a_half_rewritten_file_is_repaired(start, monkeypatch, version):
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
-        patched.setattr(project_sync, "_copy", half)
+        patched.setattr(project_apply, "_copy", half)
         start(project=projects[1], version=1)
     start(project=projects[version], version=version)
     assert first.read_text() == projects[version]["app.ini"]

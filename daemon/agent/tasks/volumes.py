@@ -15,7 +15,7 @@ from proto.objects_pb2 import ServiceSpec
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
 from spec.volumes.anonymous import normal_target
 from spec.volumes.storage import DriverCapability, capabilities
-from storage import first_data, initial_files
+from storage import first_data, initial_files, project_sync
 from storage.errors import InvalidMount
 from storage.population import populate
 from storage.trees import is_empty
@@ -130,6 +130,7 @@ def fill_from_image(
             continue
         if populate(mount.source, image_root, mount.target):
             initial_files.note(mount.source, image_digest)
+            project_sync.restore_owner(mount.source)
 
 
 def filled_targets(volumes: Sequence[PreparedMount]) -> list[str]:

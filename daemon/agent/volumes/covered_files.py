@@ -22,7 +22,7 @@ from runtime.errors import NotFound, RuntimeFailure
 from runtime.runtime import Runtime
 from runtime.walk import walk
 from runtime.written import ENTRIES_MAX, data_by_target
-from storage import initial_files, project_sync
+from storage import initial_files, project_record
 from storage.beneath import opened_folder, opened_top
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
@@ -68,7 +68,7 @@ def _written_files(data: Path, folder: FindCoveredFilesRequest.Folder) -> Iterat
         filled_ns = data.with_name(initial_files.RECORD).stat().st_ctime_ns
     if initial_files.is_unwritten(data):
         return
-    project_paths = {os.fsdecode(entry.path) for entry in project_sync.last_shipped_tree(data).entries}
+    project_paths = {os.fsdecode(entry.path) for entry in project_record.read(data).entries}
     with (
         contextlib.suppress(FileNotFoundError, NotADirectoryError),
         opened_top(data) as top,

@@ -21,12 +21,12 @@ from proto import volume_data_pb2 as messages
 from proto.formats.tar_in import Unpacking
 from proto.objects_pb2 import Volume
 from proto.rules.copy_rules import CopyRefused
-from proto.storage_pb2 import Trashed
+from proto.storage_pb2 import FoundVolume, Trashed
 from spec.formatting import bytes_text
 from spec.volumes.space import what_is_full
 from spec.volumes.storage import MEMORY
-from spec.volumes.trash import entries_of
-from storage import volume_import
+from spec.volumes.trash import SOME_FILES, entries_of
+from storage import file_trash, project_sync, volume_import
 from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.trash import has_entry, swap
 from storage.trees import has_files
@@ -104,6 +104,8 @@ class VolumeImports:
         async with self._imports:
             if target.swap_id:
                 reply.trash_id = await self._swap(target)
+            elif target.path == SOME_FILES:
+                reply.trash_id = await self._put_files_back(target, unpack)
             else:
                 reply.trash_id = (await self.fill(target, unpack, _EMPTY_ARCHIVE)).trash_id
         return reply
@@ -120,6 +122,8 @@ class VolumeImports:
             if not target.path:
                 self._check(target, volume_import.holds_data(path))
             await unpack(path)
+            if target.project_folder:
+                await trio.to_thread.run_sync(project_sync.record_import, path, volume_import.unpacked(path))
             run = (self._view.volume(target.volume_id) or Volume()).backup_status.run
             may_empty = target.allow_empty or run.allow_empty or target.path
             if not may_empty and await trio.to_thread.run_sync(_would_be_emptied, path):
@@ -137,18 +141,33 @@ class VolumeImports:
         await self.wait_stored(trash_id)
         return ImportResult(trash_id, left_count)
 
+    async def _put_files_back(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> str:
+        """Restores single files, and returns the id of the trash entry of those that they replace, or ""."""
+        async with self.beside(target) as path:
+            await unpack(path)
+            note = await self._note_for(target, path)
+            has_replaced = await trio.to_thread.run_sync(file_trash.put_back, path, volume_import.unpacked(path), note)
+        await self.wait_stored(trash_id := note.trash.id if note is not None and has_replaced else "")
+        return trash_id
+
     async def keep_replaced(self, target: messages.VolumeTarget, path: Path) -> str:
         """Arranges for the data at `path` to go to the trash when it is replaced. Returns the entry's id, or ""."""
+        if (note := await self._note_for(target, path)) is None:
+            return ""
+        return note.trash.id if await trio.to_thread.run_sync(volume_import.keep_replaced, path, note) else ""
+
+    async def _note_for(self, target: messages.VolumeTarget, path: Path) -> FoundVolume | None:
+        """Returns the note for the data that are replaced, or None if the volume has no trash."""
         volume = self._view.volume(target.volume_id)
         if volume is None or volume.storage.driver == MEMORY:
-            return ""
+            return None
         trash_id = target.trash_id
         if trash_id != "" and await trio.to_thread.run_sync(has_entry, path.parent, trash_id):
             # a new leader is repeating a restore, and the id is taken by the data that the first attempt replaced
             trash_id = ""
         note = new_note(Trashed.CAUSE_REPLACED, volume, trash_id)
         note.trash.path = target.path
-        return note.trash.id if await trio.to_thread.run_sync(volume_import.keep_replaced, path, note) else ""
+        return note
 
     async def wait_stored(self, trash_id: str) -> None:
         """Waits until the cluster lists a new trash entry, so that the undo command shown to the user works at once."""

@@ -46,6 +46,7 @@ from daemon.agent.volumes.agent import HostVolumes
 from daemon.agent.volumes.anonymous import AnonymousVolumes
 from daemon.agent.volumes.data_guard import DataGuard
 from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.project_folders import ProjectFolders
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import VolumeHost
 from daemon.agent.volumes.serving import VolumeServing
@@ -258,6 +259,7 @@ class Parts:
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
         self.data_guard = DataGuard(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
         self.serving = VolumeServing(host_volumes.host, self.data_guard)
+        self.project_folders = ProjectFolders(host, volumes, self.serving)
         self.imports = VolumeImports(volumes, host, self.serving)
         self.restore_gate = RestoreGate(view, self.data_guard.open)
         pools = [pool.name for pool in config.storage.pools]

@@ -6,7 +6,7 @@ give it a host. An anonymous volume's *holder* is the task that last mounted it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
@@ -23,10 +23,12 @@ from daemon.state.volume_group import is_template, users_of
 from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from proto import objects_pb2 as objects
+from proto.rules.levels import DATA_SAFETY_LEVEL
 from proto.volume_data_pb2 import VolumeTarget
 from raft.store import Store
 from raft.view import caller_view
 from spec.app import DEFAULT_TENANT, app_name_problem, part_name_problem
+from spec.constraints import first_refusal, parse
 from spec.formatting import names_text
 from spec.volumes.storage import DriverCapability, full_name
 from spec.volumes.trash import is_listed, is_named
@@ -57,8 +59,11 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
             f"{name} is on {current_node.meta.name if current_node else volume.node_id} already", Kind.NOT_POSSIBLE
         )
     if not volume.node_id:
-        bind(draft, volume, lookup.find_node(store, requested_node_id or host_for(draft, volume)))
+        bind(draft, volume, lookup.find_node(store, requested_node_id or host_for(draft, volume, target.constraints)))
     clear_holder(volume)
+    if target.project_folder:
+        draft.require_feature_level(DATA_SAFETY_LEVEL)
+        volume.seeded = True
     if before is None:
         draft.create(volume)
     elif volume != before:
@@ -116,19 +121,23 @@ def volume_to_fill(
     return before, volume
 
 
-def host_for(draft: Draft, volume: objects.Volume) -> str:
-    """Picks a host for a new volume.
+def host_for(draft: Draft, volume: objects.Volume, constraints: Iterable[str] = ()) -> str:
+    """Picks a host for a new volume, of those that its services' `constraints` allow.
 
     It prefers one with the app's other volumes, since a service may need them all, and then the one with the fewest
     volumes.
     """
     store = draft.store
+    try:
+        parsed = [*map(parse, constraints)]
+    except ValueError as error:
+        raise Refused(str(error)) from error
     ready_nodes = {
         node.meta.id: node
         for node in store.table(objects.Node)
         if node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE
-        and not host_refusal(node, volume.meta.tenant)
+        and not (host_refusal(node, volume.meta.tenant) or first_refusal(parsed, node))
     }
     if not ready_nodes:
         raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)

@@ -32,7 +32,7 @@ from proto.storage_pb2 import ExportVolumeRequest
 from proto.volume_data_pb2 import ImportVolumeRequest, VolumeTarget
 from raft.store import ChangeBatch
 from spec.volumes.storage import IMAGE
-from spec.volumes.trash import Entry
+from spec.volumes.trash import SOME_FILES, Entry
 
 POLL_INTERVAL_S = 5.0
 STOP_S_MAX = 600.0  # how long to wait for a volume's tasks to stop
@@ -104,12 +104,14 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
     with trio.move_on_after(STOP_S_MAX):
         while any(uses(task, volume) and not gone(task) for task in store.table(Task).by("node", volume.node_id)):
             await store.changed(store.revision)
-    if entries_with_id(store, refill.id):  # the replaced data are in the trash, so an earlier leader did this refill
-        return
     entries = (
         entry for entry in entries_with_id(store, refill.entry_id) if entry.volume.meta.tenant == volume.meta.tenant
     )
-    if (entry := next(entries, None)) is None:
+    entry = next(entries, None)
+    # If the replaced data are in the trash, an earlier leader did this refill. Single files go there first, though.
+    if entries_with_id(store, refill.id) and (entry is None or entry.record.path != SOME_FILES):
+        return
+    if entry is None:
         raise Refused(f"the trash no longer has the entry {refill.entry_id}")
     first_request = ImportVolumeRequest()
     target = first_request.start

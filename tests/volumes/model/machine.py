@@ -33,6 +33,7 @@ from daemon.agent.volumes.mount_guard import GuardFolders, MountGuard
 from daemon.agent.volumes.mount_watch import MountWatch
 from daemon.agent.volumes.pool_move import PoolMove
 from daemon.agent.volumes.primary import Primary
+from daemon.agent.volumes.project_folders import ProjectFolders
 from daemon.agent.volumes.promises import Promises
 from daemon.agent.volumes.removal import VolumeRemover
 from daemon.agent.volumes.role import VolumeHost
@@ -165,7 +166,7 @@ class Machine:
         )
         self.serving = VolumeServing(host, self._data_guard)
         self.imports = VolumeImports(self._plain, host, self.serving)
-        self.api = VolumesApi(None, self._plain, self.serving, self.imports)
+        self.api = VolumesApi(None, ProjectFolders(host, self._plain, self.serving), self.serving, self.imports)
         self._followers = keeper.changed, self._data_guard.changed, remover.changed, trash.changed, self._changed.set
         try:
             async with trio.open_nursery() as self.nursery:

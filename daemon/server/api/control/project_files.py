@@ -1,23 +1,29 @@
 """Implements the control API's check of the files beside a Compose file.
 
 A deploy uploads ("ships") these project files, and may copy them into a volume, which is then *seeded*. The check finds
-the files that the cluster lacks. It also finds the files that the app has changed in a seeded volume: an update does
-not overwrite them, so they count as *kept*.
+the files that the cluster lacks, and asks the hosts of seeded volumes what an update would do there.
 """
 
 from __future__ import annotations
 
 import grpc
+import trio
 
 from daemon.access.call import Call
 from daemon.access.images import importer_of
 from daemon.node.errors import Refused
+from daemon.state.claims import has_held_data
 from daemon.state.images import app_scopes, image_of_digest
 from proto import objects_pb2 as objects
 from proto import shipped_pb2 as shipped
 from proto.process.grpc_trio import call as answered
+from proto.rules.levels import DATA_SAFETY_LEVEL
+from raft.cluster_level import feature_level_of
+from raft.store import Store
+from spec.volumes.storage import slot_stem
 
 COMPARE_S_MAX = 20.0
+COMPARES_AT_ONCE_MAX = 8
 
 
 class ControlProjectFiles:
@@ -28,21 +34,33 @@ class ControlProjectFiles:
         store = await call.current_store()
         # A request without an app is about the package of an upgrade. Only a copy that the caller has uploaded counts.
         scopes = app_scopes(store, call.tenant, request.app) if request.app else importer_of(call.access).scopes
-        volumes = {
-            volume.meta.name: volume for volume in store.table(objects.Volume).by("app", (call.tenant, request.app))
-        }
+        key = call.tenant, request.app
+        volumes = {volume.meta.name: volume for volume in store.table(objects.Volume).by("app", key)}
+        deployed = _deployed_files(store, key)
         reply = shipped.CheckShippedReply(
             missing=[digest for digest in request.digests if image_of_digest(store, scopes, digest) is None],
-            volumes=[shipped.AppVolume(name=name, seeded=volumes[name].seeded) for name in sorted(volumes)],
+            volumes=[
+                shipped.AppVolume(name=name, seeded=volumes[name].seeded, deployed=deployed.get(name, ()))
+                for name in sorted(volumes)
+            ],
+            protects_data=feature_level_of(store) >= DATA_SAFETY_LEVEL,
         )
-        for update in request.updates:
-            volume = volumes.get(update.volume)
-            if volume is None or not volume.node_id:
-                continue  # nothing is in it yet
-            differences = await self._compare(call, volume, update.tree)
-            if differences.kept_count or differences.problem:
-                differences.volume = update.volume
+        limiter = trio.CapacityLimiter(COMPARES_AT_ONCE_MAX)
+
+        async def compare(volume: objects.Volume, tree: shipped.ShippedTree) -> None:
+            async with limiter:
+                differences = await self._compare(call, volume, tree)
+            differences.volume = volume.meta.name
+            if reply.protects_data or differences.kept_count or differences.problem:
                 reply.differences.append(differences)
+
+        async with trio.open_nursery() as nursery:
+            for update in request.updates:
+                for name, volume in volumes.items():
+                    is_slot = slot_stem(name) == update.volume and name not in deployed
+                    if (name == update.volume or is_slot) and has_held_data(volume):
+                        nursery.start_soon(compare, volume, update.tree)
+        reply.differences.sort(key=lambda differences: differences.volume)
         return reply
 
     async def _compare(
@@ -57,3 +75,14 @@ class ControlProjectFiles:
         except grpc.aio.AioRpcError as error:
             return shipped.VolumeDifferences(problem=error.details() or error.code().name)
         return differences
+
+
+def _deployed_files(store: Store, key: tuple[str, str]) -> dict[str, list[shipped.ShippedFiles]]:
+    """Returns the different project files with which an app's services mount each volume, by its name."""
+    deployed: dict[str, list[shipped.ShippedFiles]] = {}
+    for service in store.table(objects.Service).by("app", key):
+        for mount in service.spec.container.mounts:
+            if mount.kind == objects.Mount.KIND_VOLUME and not service.removing:
+                files = deployed.setdefault(mount.source, [])
+                files += [mount.shipped] if mount.HasField("shipped") and mount.shipped not in files else []
+    return deployed

@@ -47,6 +47,7 @@ class ControlVolumes:
         host_request.start.volume_id = volume.meta.id
         host_request.start.replace = first.start.replace
         host_request.start.allow_empty = first.start.allow_empty
+        host_request.start.project_folder = first.start.project_folder
         host_request.start.archive_bytes = first.start.archive_bytes
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(host_request, receive)

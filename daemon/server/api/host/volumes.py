@@ -7,25 +7,27 @@ update it. A *claim* is the cluster's assignment of a volume to one host, which 
 from __future__ import annotations
 
 from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.project_folders import ProjectFolders
 from daemon.agent.volumes.serving import VolumeServing
 from daemon.leader.context import VoterContext, require_voter
-from daemon.node.errors import Kind, Refused
+from daemon.node.errors import Refused
 from daemon.node.rpc.caller import Caller, require_node
 from daemon.node.rpc.service import Receive, Send
 from proto import shipped_pb2 as shipped
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as volume_data
-from storage.errors import StorageFailure
-from storage.project_sync import KEPT_REPORTED_MAX
-from storage.volumes import LocalVolumes
 
 
 class VolumesApi:
     def __init__(
-        self, voter: VoterContext | None, volumes: LocalVolumes, serving: VolumeServing, imports: VolumeImports
+        self,
+        voter: VoterContext | None,
+        project_folders: ProjectFolders,
+        serving: VolumeServing,
+        imports: VolumeImports,
     ) -> None:
         self._voter = voter
-        self._volumes = volumes
+        self._project_folders = project_folders
         self._serving = serving
         self._imports = imports
 
@@ -67,9 +69,4 @@ class VolumesApi:
         return self._serving.promise(request, require_node(caller))
 
     async def compare_volume(self, request: shipped.CompareVolumeRequest, caller: Caller) -> shipped.VolumeDifferences:
-        """Returns the project files that a deploy would not update in a volume, because the app has changed them."""
-        try:
-            conflicts = await self._volumes.compare(request.volume_id, request.tree)
-        except (StorageFailure, OSError) as error:
-            raise Refused(f"the volume cannot be read: {error}", Kind.NOT_POSSIBLE) from error
-        return shipped.VolumeDifferences(kept=conflicts[:KEPT_REPORTED_MAX], kept_count=len(conflicts))
+        return await self._project_folders.compare(request)

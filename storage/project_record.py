@@ -1,0 +1,41 @@
+"""Reads and writes the record of what deploys have put into a volume. It lies beside the data. All functions block."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+
+from proto.process import durable
+from proto.shipped_pb2 import FolderRecord
+from storage.errors import InvalidMount, NotFound
+from storage.mount_sources import checked_source
+
+log = logging.getLogger(__name__)
+
+RECORD = "shipped.pb"
+
+
+def read(data: Path) -> FolderRecord:
+    """Returns the volume's record. Its digest is empty if no deploy has put files there."""
+    try:
+        return FolderRecord.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
+    except NotFound:
+        return FolderRecord()
+    except (DecodeError, InvalidMount):
+        log.warning("%s cannot be read: every file in %s counts as changed", RECORD, data)
+        return FolderRecord()
+
+
+def write(data: Path, record: FolderRecord) -> None:
+    durable.write(data.with_name(RECORD), record.SerializeToString())
+
+
+def note_other_origin(data: Path) -> None:
+    """Records that a task mounts the volume without project files, which therefore cannot recreate it."""
+    if (record := read(data)).entries and not record.differs:
+        record.differs = True
+        with suppress(OSError):  # a full disk must not keep a task from its data
+            write(data, record)
