@@ -1,21 +1,32 @@
-"""Asks Git which commit a project's files are from."""
+"""Asks Git which commit a project's files are from, and which of them it has."""
 
 from __future__ import annotations
 
 import os
 import re
 import subprocess
+from collections.abc import Collection
+from dataclasses import dataclass
 from pathlib import Path
 
+from proto.formats.project_folders import is_within
 from proto.releases_pb2 import GitCommit
 
 ANSWER_SECONDS_MAX = 10.0
 
 
+@dataclass(frozen=True)
+class TrackedFiles:
+    """Holds paths relative to the folder that was asked for."""
+
+    paths: set[bytes]
+    uncommitted: set[bytes]  # those that may differ from the last commit
+
+
 def commit_of(folder: Path) -> GitCommit | None:
     """Returns the checked-out commit, or None if there is no repository or Git is missing or fails."""
     resolved = folder.resolve()
-    if not any(os.path.lexists(parent / ".git") for parent in (resolved, *resolved.parents)):
+    if not is_in_repository(resolved):
         return None
     head = _git(resolved, "log", "-1", "--no-show-signature", "--encoding=UTF-8", "--format=%H %ct %s")
     status = _git(resolved, "status", "--porcelain", "--untracked-files=no") if head else None
@@ -34,12 +45,44 @@ def common_ancestor(folder: Path, first: str, second: str) -> str | None:
     return (_git(folder, "merge-base", first, second) or "").strip() or None
 
 
+def is_in_repository(folder: Path) -> bool:
+    resolved = folder.resolve()
+    return any(os.path.lexists(parent / ".git") for parent in (resolved, *resolved.parents))
+
+
+def tracked_files(folder: Path) -> TrackedFiles | None:
+    """Returns the files that Git tracks in a folder and its submodules, or None if Git is missing or fails."""
+    tracked = _paths(folder, "ls-files", "--recurse-submodules")
+    if not tracked:
+        return None if tracked is None else TrackedFiles(set(), set())
+    changed = _paths(folder, "diff", "--name-only", "--no-renames", "--relative", "HEAD")
+    flagged = _paths(folder, "ls-files", "-v")
+    if changed is None or flagged is None:  # as before the first commit
+        return TrackedFiles(tracked, tracked)
+    changed |= {line[2:] for line in flagged if not line.startswith(b"H ")}  # Git was told not to look at these
+    return TrackedFiles(tracked, {path for path in tracked if is_within(path, changed)})
+
+
+def known_objects(folder: Path, ids: Collection[str]) -> set[str]:
+    """Returns the ids of the objects that this clone has."""
+    asked = "".join(f"{each}\n" for each in ids if re.fullmatch(r"[0-9a-f]{40}", each)).encode()
+    lines = (_output(folder, "cat-file", "--batch-check", given=asked) or b"").splitlines() if asked else []
+    return {line[:40].decode() for line in lines if b" blob " in line}
+
+
+def _paths(folder: Path, command: str, *arguments: str) -> set[bytes] | None:
+    output = _output(folder, command, "-z", *arguments)
+    return None if output is None else {*filter(None, output.split(b"\0"))}
+
+
 def _git(folder: Path, *arguments: str) -> str | None:
+    output = _output(folder, *arguments)
+    return None if output is None else output.decode(errors="replace")
+
+
+def _output(folder: Path, *arguments: str, given: bytes = b"") -> bytes | None:
     command = ["git", "--no-optional-locks", "-c", "core.fsmonitor=false", "-C", str(folder), *arguments]
     try:
-        result = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_SECONDS_MAX, check=True
-        )
+        return subprocess.run(command, input=given, capture_output=True, timeout=ANSWER_SECONDS_MAX, check=True).stdout
     except (OSError, subprocess.SubprocessError):
         return None
-    return result.stdout.decode(errors="replace")

@@ -13,7 +13,6 @@ import secrets
 import sys
 from collections.abc import Iterator
 from copy import deepcopy
-from dataclasses import replace
 from functools import partial
 from typing import TextIO
 
@@ -25,13 +24,12 @@ from cli.durations import option_duration_ms
 from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, correct_commit_warning, may_stop
 from cli.origin import origin_of
-from cli.outside_files import report_outside_reads
 from cli.ownership import confirm_take_over, describe_take_over, removed_services
 from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
 from cli.progress.rollouts import FollowedRollout
 from cli.pulling import pull_for
-from cli.shipping.sending import ship
+from cli.shipping.sending import Shipment, ship
 from cli.targets import release_number
 from cli.timeouts import command_timeout
 from connection.cluster import Cluster, require_levels
@@ -73,17 +71,19 @@ def deploy(options: argparse.Namespace) -> int:
     print_files_read(project)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
-    ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
+    shipment = ship(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
     prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
     warnings = Warnings()
-    _preview_and_confirm(options, cluster, project, request, warnings)
+    _preview_and_confirm(options, shipment, project, request, warnings)
+    shipment.import_large_folders(stream)
     reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
         request.take_over = True
         request.request_id = secrets.token_hex(13)
         reply = send(cluster, project, request)
+    shipment.with_losses(reply.plan)
     if as_json:
         output.print_json(output.plain(reply))
     else:
@@ -95,7 +95,8 @@ def deploy(options: argparse.Namespace) -> int:
     rollout = rollout_to_follow(request, reply, settle_ms)
     rolls_back = request.app.roll_back_on_failure and not request.only_services
     services_prefix = f"{', '.join(request.only_services)} of " if request.only_services else ""
-    return follow_deploy(cluster, rollout, reply, timeout, stream, f"Deployed {services_prefix}{name}", rolls_back)
+    with shipment.reporting_outcome(stream):
+        return follow_deploy(cluster, rollout, reply, timeout, stream, f"Deployed {services_prefix}{name}", rolls_back)
 
 
 def require_loss_reporting(options: argparse.Namespace, cluster: Cluster) -> None:
@@ -118,14 +119,14 @@ def show_outline(reply: control_pb2.PlanAppReply) -> None:
 
 def _preview_and_confirm(
     options: argparse.Namespace,
-    cluster: Cluster,
+    shipment: Shipment,
     project: Project,
     request: control_pb2.DeployAppRequest,
     warnings: Warnings,
 ) -> None:
     """Prints what the deploy will do and asks for any confirmation. Raises CommandFailed if it must not proceed."""
     name = request.app.name
-    fetch_plan = partial(ask_for_plan, cluster, f"deploy {name}", project, request)
+    fetch_plan = partial(plan_with_files, shipment, project, request)
     try:
         plan_reply = fetch_plan()
     except CommandFailed:
@@ -178,12 +179,19 @@ def plan_request(
     """Asks the cluster what a deploy would change, without building or uploading anything."""
     operation = f"plan {request.app.name}"
     require_supported(cluster, operation, request)
-    ship_files(cluster, operation, project, request.app, stream, plan_only=True)
+    shipment = ship(cluster, operation, project, request.app, stream, plan_only=True)
     if request.HasField("from_release"):
         warn_of_other_options(project.model, request, cluster)
     else:
         plan_images(project.model, request, cluster)
-    return ask_for_plan(cluster, operation, project, request)
+    return plan_with_files(shipment, project, request)
+
+
+def plan_with_files(
+    shipment: Shipment, project: Project, request: control_pb2.DeployAppRequest
+) -> control_pb2.PlanAppReply:
+    """Returns the leader's plan, with the files that the app's volumes would lose."""
+    return shipment.with_losses(ask_for_plan(shipment.files.cluster, shipment.files.operation, project, request))
 
 
 def ask_for_plan(
@@ -307,7 +315,6 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
     if names:
         request.only_services.extend(names)
         request.app.CopyFrom(part_of(project.spec, names))
-        project = replace(project, mounts=[mount for mount in project.mounts if mount.service in request.app.services])
     if options.expires is not None:
         request.lifetime_ms = option_duration_ms("--expires", options.expires, needs_unit=True)
     request.force_recreate = getattr(options, "force_recreate", False)
@@ -321,21 +328,6 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
         request.from_release.number = release_number("--from-release", number) if colon else 0
         request.images_to_build.extend(sorted(set(built_images(project.model, request.app).values())))
     return project, request
-
-
-def ship_files(
-    cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
-) -> None:
-    """Uploads the project's files that services mount, unless `plan_only`, and prints how each mount is handled."""
-    project_boundary = project.model.findings.boundary
-    report_outside_reads(cluster, operation, project_boundary)
-    lines, warnings = ship(
-        cluster, operation, app, project.mounts, project.folder, project_boundary, plan_only=plan_only
-    )
-    for line in lines:
-        print(line, file=stream)
-    for warning in warnings:
-        output.warn(warning)
 
 
 def render_plan(name: str, reply: control_pb2.PlanAppReply, colour: bool) -> list[str]:

@@ -18,6 +18,7 @@ from cli.ownership import removed_services
 from cli.printing import humanize, output
 from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
+from cli.shipping.app_files import AppFiles
 from cli.targets import or_app_here, release_number
 from connection.cluster import Cluster
 from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -91,6 +92,8 @@ def rollback(options: argparse.Namespace) -> int:
         app=app, to_release=number, run_jobs=options.run_jobs, request_id=secrets.token_hex(13)
     )
     request.newest_secrets = options.newest_secrets
+    files = AppFiles(cluster, f"rollback {app}", app)
+    deployed_files = files.deployed()
     reply = cluster.ask(f"rollback {app}", repeatable=True).RollBackApp(request)
     heading = f"Rolling back {app} to release {reply.back_to}, as release {reply.app.release}: {counts(reply.plan)}"
     output.print_result(options, reply, "\n".join([heading, *removed_services(reply.plan), *rollback_notes(reply)]))
@@ -98,7 +101,9 @@ def rollback(options: argparse.Namespace) -> int:
         output.warn(warning)
     if options.detach:
         return EXIT_OK
-    return follow_rollback(cluster, reply, timeout_ms, sys.stderr if options.output == "json" else sys.stdout)
+    stream = sys.stderr if options.output == "json" else sys.stdout
+    with files.reporting(files.rolled_back(deployed_files), stream):
+        return follow_rollback(cluster, reply, timeout_ms, stream)
 
 
 def _resolve_app(cluster: Cluster, command: str, name: str) -> str:

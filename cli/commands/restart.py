@@ -119,7 +119,7 @@ class _Restart:
     def _follow_service(self, operation: str, reply: control_pb2.RestartReply) -> int:
         as_json = self.options.output == "json"
         self.restarted.append(reply.service)
-        for path in self.edited.of(reply.service):
+        for path in self.edited.of(self.cluster, reply.service):
             output.warn(
                 f"a restart keeps the deployed {path}; to apply your edits: fairway deploy {reply.service.meta.name}"
             )

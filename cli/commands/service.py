@@ -15,6 +15,7 @@ from cli.printing.services import format_desired_count, format_port, format_roll
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
 from cli.progress.stages import ended, reason
+from cli.shipping.app_files import AppFiles, rolled_back_in
 from cli.targets import full_name, list_services, one_service, resolve
 from connection.failure import EXIT_OK, CommandFailed
 from proto import control_pb2, objects_pb2
@@ -154,9 +155,7 @@ def _send_rollout_action(
     rollout = FollowedRollout(
         operation, tasks, reply.revision, frozenset() if is_rollback else {service.meta.name}, {service.meta.name}
     )
-    return rollout.follow(
-        cluster,
-        timeout_ms,
-        Live(sys.stderr if as_json else sys.stdout),
-        f"{success_prefix} {service.app}/{service.meta.name}",
-    )
+    stream = sys.stderr if as_json else sys.stdout
+    files = AppFiles(cluster, operation, service.app, service.meta.tenant)
+    with files.reporting(rolled_back_in(service) if is_rollback else (), stream):
+        return rollout.follow(cluster, timeout_ms, Live(stream), f"{success_prefix} {service.app}/{service.meta.name}")

@@ -11,23 +11,22 @@ import os
 import stat
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from cli.boundary import Boundary
 from cli.printing import humanize
+from cli.shipping import seed_messages
+from cli.shipping.layout import View, as_bytes, layout_of
 from cli.shipping.names import volume_name
-from cli.shipping.packing import (
-    CannotPack,
-    NotReadable,
-    PackedFiles,
-    TooLarge,
-    pack,
-    pack_empty_file,
-    pack_empty_folder,
-)
+from cli.shipping.owners import owner_for, owner_of_empty
+from cli.shipping.packing import PackedFiles, TooLarge, pack, pack_empty_file, pack_empty_folder
+from cli.shipping.scanning import CannotPack, NotReadable
+from cli.shipping.seeding import Ask, Seed, SeededFolder, Seeder, TooManyFiles
 from proto import control_pb2, objects_pb2
 from proto.formats.shipped_files import APP_BYTES_MAX, APP_FILES_MAX
+from proto.shipped_pb2 import ShippedFiles
 from spec.formatting import names_text
 
 MOUNTS_SHOWN = 3
@@ -56,12 +55,20 @@ class LocalMount:
     key: str = ""  # "compose.yaml:7: services.web.volumes[0]", for messages
 
 
+@dataclass(frozen=True)
+class Deployed:
+    """Gives access to an app's volumes in a cluster whose hosts tell project files from data."""
+
+    ask: Ask
+    files: Mapping[str, Sequence[ShippedFiles]]  # by volume: what the app mounts it with now
+
+
 @dataclass
 class ResolvedMounts:
     """Holds the uploads and messages for mounts that are already resolved in the AppSpec. Use it in a `with`."""
 
     uploads: dict[str, PackedFiles] = field(default_factory=dict)  # digest -> files that the cluster must have
-    seeds: dict[str, PackedFiles] = field(default_factory=dict)  # volume -> its initial files
+    seeds: dict[str, Seed] = field(default_factory=dict)  # by volume
     lines: list[str] = field(default_factory=list)  # a description of each mount, for the user
     warnings: list[str] = field(default_factory=list)
     packed: list[PackedFiles] = field(default_factory=list)  # all archives, to be closed on exit
@@ -92,14 +99,18 @@ def resolve_mounts(
     project: Path,
     existing_volumes: Mapping[str, bool],
     boundary: Boundary | None = None,
+    deployed: Deployed | None = None,
+    whole_app: control_pb2.AppSpec | None = None,
 ) -> ResolvedMounts:
     """Resolves the local mounts in `app`, and adds the volumes they need.
 
     `project` is the folder of the first Compose file. `existing_volumes` maps the app's volumes to whether they were
     seeded from project files: a data volume stays one, whatever the local folder contains now. `boundary` checks the
-    paths that are packed. Raises ShippingRefused.
+    paths that are packed. `deployed` is None for an older cluster. If `app` has only some services, `mounts` and
+    `whole_app` still have all, since a path becomes the same volume in every deploy. Raises ShippingRefused.
     """
-    return _MountResolver(app, mounts, project, existing_volumes, boundary or Boundary({})).resolve()
+    boundary = boundary or Boundary({})
+    return _MountResolver(app, whole_app or app, mounts, project, existing_volumes, boundary, deployed).resolve()
 
 
 def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
@@ -121,11 +132,16 @@ class _MountResolver:
     def __init__(
         self,
         app: control_pb2.AppSpec,
+        whole_app: control_pb2.AppSpec,
         mounts: Sequence[LocalMount],
         project: Path,
         existing_volumes: Mapping[str, bool],
         boundary: Boundary,
+        deployed: Deployed | None,
     ) -> None:
+        self._specs = {mount.service: deepcopy(whole_app.services[mount.service]) for mount in mounts}  # unresolved
+        self._deployed = deployed
+        self._seeder = Seeder(project, deployed.ask) if deployed is not None else None
         self._boundary = boundary
         self._app = app
         self._project = project
@@ -140,18 +156,19 @@ class _MountResolver:
         self._nested_mounts: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_nested`
         self._packed_by_path: dict[Path, PackedFiles] = {}
         self._missing_files: dict[str, list[str]] = {}  # missing file -> services that mount it
+        self._choices: dict[int, Choice] = {}  # by the id of a LocalMount
         self._result = ResolvedMounts()
 
     def resolve(self) -> ResolvedMounts:
-        choices = {id(mount): self._choose(mount) for mount in self._mounts}
-        self._nested_mounts = self._find_nested(choices)
+        self._choices = {id(mount): self._choose(mount) for mount in self._mounts}
+        self._nested_mounts = self._find_nested()
         problems = []
         services = defaultdict[str, list[str]](list)  # grouped by the description of their mount
-        for local_mount in self._mounts:
+        for local_mount in (mount for mount in self._mounts if mount.service in self._app.services):
             mount = self._app.services[local_mount.service].container.mounts[local_mount.index]
             try:
-                description = self._apply(local_mount, choices[id(local_mount)], mount, choices)
-                description += "".join(self._mount_nested(local_mount, mount, choices))
+                description = self._apply(local_mount, mount)
+                description += "".join(self._mount_nested(local_mount, mount))
             except (CannotPack, OSError) as error:
                 problems.append(_refusal(local_mount, error))
             else:
@@ -173,28 +190,26 @@ class _MountResolver:
             raise ShippingRefused("\n".join(dict.fromkeys(problems)))
         return self._result
 
-    def _find_nested(self, choices: Mapping[int, Choice]) -> dict[Path, dict[Path, LocalMount]]:
+    def _find_nested(self) -> dict[Path, dict[Path, LocalMount]]:
         """Returns, for each mounted folder, the paths within it that have volumes of their own."""
         nested_mounts = defaultdict[Path, dict[Path, LocalMount]](dict)
         for mount in self._mounts:
-            if choices[id(mount)] is not Choice.SHIP and self._containing_mount(mount, choices) is None:
+            if self._choices[id(mount)] is not Choice.SHIP and self._containing_mount(mount) is None:
                 for outer in filter(self._by_path.__contains__, mount.path.parents):
                     nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
         return nested_mounts
 
-    def _containing_mount(self, local_mount: LocalMount, choices: Mapping[int, Choice]) -> LocalMount | None:
+    def _containing_mount(self, local_mount: LocalMount) -> LocalMount | None:
         """Returns the mount of a parent folder whose volume contains this path, if any."""
         parent_mount = self._parent_mount(local_mount) if local_mount.choice is None else None
         needs_own_volume = self._volume_name(local_mount) in self._existing_volumes or self._is_file(local_mount)
         return (
             parent_mount
-            if parent_mount is not None and not needs_own_volume and choices[id(parent_mount)] is not Choice.SHIP
+            if parent_mount is not None and not needs_own_volume and self._choices[id(parent_mount)] is not Choice.SHIP
             else None
         )
 
-    def _mount_nested(
-        self, outer: LocalMount, mount: objects_pb2.Mount, choices: Mapping[int, Choice]
-    ) -> Iterator[str]:
+    def _mount_nested(self, outer: LocalMount, mount: objects_pb2.Mount) -> Iterator[str]:
         """Mounts the volumes of nested paths inside an outer mount, and yields a description of each.
 
         This lets a service that mounts the parent folder, such as a backup job, see what is written to them.
@@ -211,7 +226,7 @@ class _MountResolver:
                     nested_mount = mounts.add(
                         kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only
                     )
-                    self._use_volume(inner, choices[id(inner)], nested_mount)
+                    self._use_volume(inner, nested_mount)
                     yield f"; {path.as_posix()} is volume {nested_mount.source}"
 
     def _mount_points(self, outer: LocalMount) -> list[Path]:
@@ -245,25 +260,21 @@ class _MountResolver:
                     return other
         return None
 
-    def _apply(
-        self, local_mount: LocalMount, choice: Choice, mount: objects_pb2.Mount, choices: Mapping[int, Choice]
-    ) -> str:
+    def _apply(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
         """Resolves one mount and returns its description."""
         mount.CopyFrom(objects_pb2.Mount(target=mount.target, read_only=mount.read_only))  # drop bind-only fields
-        if choice is Choice.SHIP:
+        if self._choices[id(local_mount)] is Choice.SHIP:
             return self._ship(local_mount, mount)
         mount.kind = objects_pb2.Mount.KIND_VOLUME
-        if (parent_mount := self._containing_mount(local_mount, choices)) is not None:
-            self._use_volume(parent_mount, choices[id(parent_mount)], mount)
+        if (parent_mount := self._containing_mount(local_mount)) is not None:
+            self._use_volume(parent_mount, mount)
             mount.subpath = local_mount.path.relative_to(parent_mount.path).as_posix()
             mount.make_subpath = True
             return f"{mount.subpath} in volume {mount.source}"
-        packed_files = self._use_volume(local_mount, choice, mount)
-        if choice is Choice.SEED and packed_files is not None:
-            hint = "" if local_mount.read_only else "; with :ro it goes to every host"
-            return (
-                f"volume {mount.source} on one host, which begins with what is here ({_size_text(packed_files)}){hint}"
-            )
+        self._use_volume(local_mount, mount)
+        if (seed := self._result.seeds.get(mount.source)) is not None:
+            is_new = seed.record is None and not local_mount.read_only and seed.imported is None and not seed.problems
+            return seed_messages.description(seed) + "; with :ro it goes to every host" * is_new
         if self._is_file(local_mount):
             return f"data, a file in volume {mount.source}"
         self._warn_missing(local_mount, mount)
@@ -278,36 +289,97 @@ class _MountResolver:
         ):
             self._missing_files.setdefault(local_mount.written, []).append(local_mount.service)
 
-    def _use_volume(self, local_mount: LocalMount, choice: Choice, mount: objects_pb2.Mount) -> PackedFiles | None:
-        """Points `mount` at the path's volume. Returns its initial content, or None if the content is left alone."""
+    def _use_volume(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> None:
+        """Points `mount` at the path's volume, with the files that it starts with and follows."""
         mount.source = self._declare_volume(local_mount)
-        if choice is Choice.SEED:
-            packed_files = self._pack(local_mount)
+        is_file = self._is_file(local_mount)
+        if (seed := self._seed(local_mount, mount.source)) is not None:
             self._app.volumes[mount.source].seeded = True
-            self._result.seeds[mount.source] = packed_files
-        elif self._is_file(local_mount):
-            packed_files = pack_empty_file(local_mount.path.name)
-        elif self._existing_volumes.get(mount.source):
-            return None  # the volume was seeded until now, and seeding it with nothing would delete its files
+            files, owner = seed.shipped, seed.owner
+        elif is_file or not self._existing_volumes.get(mount.source):
+            empty = (
+                pack_empty_file(local_mount.path.name)
+                if is_file
+                else pack_empty_folder(self._mount_points(local_mount))
+            )
+            files, owner = self._upload(empty).shipped(""), owner_of_empty(local_mount.path)
         else:
-            packed_files = pack_empty_folder(self._mount_points(local_mount))
-        self._attach(mount, packed_files, local_mount.written)
-        mount.subpath = packed_files.file
-        mount.no_copy = choice is Choice.SEED or bool(packed_files.file)
-        return packed_files
+            return  # the volume was seeded until now, and seeding it with nothing would delete its files
+        mount.subpath = local_mount.path.name if is_file else ""
+        mount.no_copy = is_file or (seed is not None and files is not None)
+        if files is not None:
+            mount.shipped.CopyFrom(files)
+            mount.shipped.source = local_mount.written
+        if files is not None and self._deployed is not None:
+            containers = [view.container for view in self._views(local_mount)]
+            if (owner := owner_for(containers, self._deployed.files.get(mount.source, ()), owner)) is not None:
+                mount.shipped.owner.CopyFrom(owner)
 
-    def _attach(self, mount: objects_pb2.Mount, packed_files: PackedFiles, written_path: str) -> None:
+    def _seed(self, local_mount: LocalMount, volume: str) -> Seed | None:
+        """Plans the files of a volume that follows the path. Returns None for any other volume."""
+        if volume in self._result.seeds:
+            return self._result.seeds[volume]
+        choices = {mount.choice for mount in self._by_path[local_mount.path]}
+        has_files = self._path_states[local_mount.path] in (_PathState.FOLDER, _PathState.FILE)
+        if self._seeder is not None and self._existing_volumes.get(volume) and not has_files and choices == {None}:
+            seed = self._seeder.plan_without_files(self._seeded_folder(local_mount, volume))
+        elif self._choices[id(local_mount)] is not Choice.SEED:
+            return None
+        elif self._seeder is not None:
+            self._boundary.check(local_mount.path, local_mount.key)
+            seed = self._seeder.plan(self._seeded_folder(local_mount, volume))
+        else:
+            packed_files = self._pack(local_mount)
+            seed = Seed(self._seeded_folder(local_mount, volume), packed_files.shipped(""), packed_files)
+        if seed.packed is not None:
+            self._upload(seed.packed)
+        return self._result.seeds.setdefault(volume, seed)
+
+    def _seeded_folder(self, local_mount: LocalMount, volume: str) -> SeededFolder:
+        views = self._views(local_mount)
+        return SeededFolder(
+            volume,
+            local_mount.path,
+            local_mount.written,
+            views,
+            [self._specs[service] for service in sorted({view.service for view in views})],
+            any(mount.choice is Choice.SEED for mount in self._by_path[local_mount.path]),
+            self._mount_points(local_mount),
+            self._deployed.files.get(volume, ()) if self._deployed is not None else (),
+        )
+
+    def _views(self, local_mount: LocalMount) -> list[View]:
+        """Returns the mounts that show this path or a part of it."""
+        path = local_mount.path
+        inner = (
+            mount
+            for mount in self._mounts
+            if path in mount.path.parents and self._choices[id(mount)] is not Choice.SHIP
+        )
+        parts = (mount for mount in inner if (outer := self._containing_mount(mount)) and outer.path == path)
+        return [
+            View(
+                mount.service,
+                container := self._specs[mount.service].container,
+                container.mounts[mount.index].target,
+                as_bytes(mount.path.relative_to(path)) if mount.path != path else b"",
+                [*self._nested_mounts.get(mount.path, ())] if mount.choice is None else (),
+            )
+            for mount in (*self._by_path[path], *parts)
+        ]
+
+    def _upload(self, packed_files: PackedFiles) -> PackedFiles:
         if packed_files not in self._result.packed:
             self._result.packed.append(packed_files)
         self._result.uploads[packed_files.digest] = packed_files
-        mount.shipped.CopyFrom(packed_files.shipped(written_path))
+        return packed_files
 
     def _ship(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
         is_missing = self._path_states[local_mount.path] is _PathState.MISSING and local_mount.choice is None
         packed_files = pack_empty_folder(self._mount_points(local_mount)) if is_missing else self._pack(local_mount)
         mount.kind = objects_pb2.Mount.KIND_SHIPPED
         mount.source = ""
-        self._attach(mount, packed_files, local_mount.written)
+        mount.shipped.CopyFrom(self._upload(packed_files).shipped(local_mount.written))
         if is_missing:
             self._warn_missing(local_mount, mount)
             return "an empty folder (there is none here)"
@@ -319,7 +391,10 @@ class _MountResolver:
         if local_mount.path not in self._packed_by_path:
             self._boundary.check(local_mount.path, local_mount.key)
             self._packed_by_path[local_mount.path] = pack(
-                local_mount.path, local_mount.written, mount_points=self._mount_points(local_mount)
+                local_mount.path,
+                local_mount.written,
+                mount_points=self._mount_points(local_mount),
+                hidden={*layout_of(self._views(local_mount)).hidden},
             )
             self._result.packed.append(self._packed_by_path[local_mount.path])
         return self._packed_by_path[local_mount.path]
@@ -376,6 +451,8 @@ def _refusal(local_mount: LocalMount, error: Exception) -> str:
     message = f"{local_mount.written}: {error.strerror or error}" if isinstance(error, OSError) else str(error)
     if isinstance(error, TooLarge):
         message += f"; {_REMEDY}"
+    elif isinstance(error, TooManyFiles):
+        message += f"; {_BEGINS_EMPTY}, and fill it with `fairway volume import`"
     elif isinstance(error, NotReadable):
         message += f"; run the command as a user who can read it, or {_BEGINS_EMPTY}"
     return f"{local_mount.key}: {message}"
@@ -401,4 +478,4 @@ def _path_state(path: Path) -> _PathState:
 
 
 def _size_text(packed_files: PackedFiles) -> str:
-    return f"{humanize.plural(packed_files.file_count, 'file')}, {humanize.size(packed_files.size_bytes)}"
+    return seed_messages.size_text(packed_files.file_count, packed_files.size_bytes)

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cli.printing import humanize
-from cli.shipping.packing import CannotPack, PackedFiles, pack_file
+from cli.shipping.packing import PackedFiles, pack_file
+from cli.shipping.scanning import CannotPack
 from connection.failure import EXIT_USAGE, CommandFailed
 from proto import objects_pb2
 from proto.formats.builds import identify

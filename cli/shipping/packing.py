@@ -7,19 +7,24 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import io
+import itertools
 import os
 import stat
 import tarfile
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
 from cli.file_chunks import file_chunks
 from cli.printing import humanize
+from cli.shipping.scanning import CannotPack, NotReadable, PackEntry, Source
 from connection import system
+from proto.formats.project_folders import FACTS
 from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
     MOUNT_FILES_MAX,
@@ -29,36 +34,16 @@ from proto.formats.shipped_files import (
     digest_of,
     documents,
 )
-from proto.shipped_pb2 import ShippedEntry, ShippedFiles, ShippedTree
+from proto.shipped_pb2 import ProjectFacts, ShippedEntry, ShippedFiles, ShippedTree
 
 CHUNK_BYTES = 128 << 10
 IN_MEMORY_BYTES_MAX = 8 << 20
 READ_TRIES_MAX = 3  # for a file that changes while it is read
 LARGEST_SHOWN = 3
-DEPTH_MAX = 100
-_EFFECTIVE_IDS = os.access in os.supports_effective_ids
-# Version control and file manager metadata: no container needs it, and it changes constantly.
-LEFT_OUT = frozenset({b".git", b".hg", b".svn", b".DS_Store"})
-
-
-class CannotPack(Exception):
-    """Reports which file cannot be packed, and why."""
-
-
-class NotReadable(CannotPack):
-    """Reports a path that the current user may not read."""
 
 
 class TooLarge(CannotPack):
     """Reports that a mount exceeds the size or file limit, and names its largest parts."""
-
-
-@dataclass(frozen=True)
-class PackEntry:
-    """Describes one entry to pack. `path` is relative to the root, and empty for the root itself."""
-
-    path: bytes
-    info: os.stat_result
 
 
 @dataclass(eq=False)
@@ -98,27 +83,28 @@ class PackedFiles:
 
 
 def pack(
-    path: Path, display_name: str, owners: frozenset[int] | None = None, mount_points: Iterable[Path] = ()
+    path: Path,
+    display_name: str,
+    owners: frozenset[int] | None = None,
+    mount_points: Iterable[Path] = (),
+    hidden: Container[bytes] = (),
 ) -> PackedFiles:
     """Packs a file or folder, which messages refer to as `display_name`.
 
     Files owned by `owners` (by default the current user) will belong to the container's user. `mount_points` are
-    subfolders to add if they are missing. Raises CannotPack, or OSError if the path does not exist.
+    subfolders to add if they are missing, and `hidden` those whose content is left out. Raises CannotPack, or OSError
+    if the path does not exist.
     """
-    owners = own_users() if owners is None else owners
-    if path.is_dir():
-        entries, skipped_paths = _scan_folder(path, display_name)
-        return _pack_entries(path, display_name, entries, "", owners, skipped_paths, mount_points)
-    info = path.stat()
-    if not stat.S_ISREG(info.st_mode):
-        raise CannotPack(f"{display_name} is neither a file nor a folder")
-    _check_size([PackEntry(b"", info)], display_name)
-    return _pack_entries(path, display_name, [PackEntry(b"", info)], path.name, owners, [])
+    source = Source(path, display_name)
+    entries = within_limits(source, source.entries(lambda folder: folder not in hidden))
+    source.check_readable(entries)
+    return pack_entries(source, entries, owners, mount_points)
 
 
 def pack_file(path: Path) -> PackedFiles:
     """Packs a file that is not for a mount, so the caller limits its size. Raises as `pack` does."""
-    return _pack_entries(path, str(path), [PackEntry(b"", path.stat())], path.name, own_users(), [])
+    source = Source(path, str(path))
+    return pack_entries(source, source.entries())
 
 
 def pack_empty_file(name: str) -> PackedFiles:
@@ -146,118 +132,81 @@ def own_users() -> frozenset[int]:
     return frozenset(users)
 
 
-def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[str]]:
-    """Returns a folder's entries in packing order, and the special files that are skipped."""
-    entries = [PackEntry(b"", root.stat())]
-    skipped_paths = list[str]()
-    unreadable_paths = list[str]()
-
-    def scan(folder: bytes, path: bytes, depth: int) -> None:
-        if depth > DEPTH_MAX:
-            raise CannotPack(f"{display_name}/{os.fsdecode(path)} is nested more than {DEPTH_MAX} folders deep")
-        try:
-            with os.scandir(folder) as listing:
-                names = sorted(entry.name for entry in listing)
-        except PermissionError:
-            unreadable_paths.append(os.fsdecode(path) or ".")
-            return
-        for name in names:
-            if name in LEFT_OUT:
-                continue
-            relative = (path + b"/" if path else b"") + name
-            absolute = folder + b"/" + name
-            info = os.lstat(absolute)
-            if stat.S_ISREG(info.st_mode) and not os.access(absolute, os.R_OK, effective_ids=_EFFECTIVE_IDS):
-                unreadable_paths.append(os.fsdecode(relative))
-            elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
-                entries.append(PackEntry(relative, info))
-                if len(entries) > MOUNT_FILES_MAX:
-                    _refuse_file_count(root, display_name)
-                if stat.S_ISDIR(info.st_mode):
-                    scan(absolute, relative, depth + 1)
-            else:
-                skipped_paths.append(os.fsdecode(relative))
-
-    scan(os.fsencode(os.path.realpath(root)), b"", 0)
-    if unreadable_paths:
-        more_text = f" and {len(unreadable_paths) - 1} more" if len(unreadable_paths) > 1 else ""
-        raise NotReadable(f"{display_name}/{unreadable_paths[0]}{more_text}: permission denied")
-    _check_size(entries, display_name)
-    return entries, skipped_paths
-
-
-def _check_size(entries: list[PackEntry], display_name: str) -> None:
-    sizes = Counter[bytes]()
-    for entry in entries:
-        if stat.S_ISREG(entry.info.st_mode):
-            sizes[entry.path.split(b"/")[0]] += entry.info.st_size
-    total = sum(sizes.values())
-    if total > MOUNT_BYTES_MAX:
-        raise TooLarge(
-            f"{display_name} has {humanize.size(total)}; the maximum for a deploy is {humanize.size(MOUNT_BYTES_MAX)}"
-            + _largest(
-                [(os.fsdecode(name), humanize.size(size)) for name, size in sizes.most_common(LARGEST_SHOWN) if name]
-            )
-        )
-
-
-def _refuse_file_count(root: Path, display_name: str) -> None:
-    """Raises TooLarge, after a bounded count to find the subfolders with the most files."""
-    counts = Counter[str]()
-    for top in sorted(root.iterdir()):
-        for _, folders, files in os.walk(top):
-            counts[top.name] += len(folders) + len(files)
-            if counts[top.name] > 10 * MOUNT_FILES_MAX:
-                break
-    parts = [(name, f"{count} files") for name, count in counts.most_common(LARGEST_SHOWN) if count]
-    raise TooLarge(
-        f"{display_name} has more than {MOUNT_FILES_MAX} files, which is the most that a mount may have"
-        f"{_largest(parts)}"
-    )
+def within_limits(source: Source, entries: Iterable[PackEntry]) -> list[PackEntry]:
+    """Returns the entries. Raises TooLarge if they are more than a mount may have."""
+    listed = [*itertools.islice(entries, 10 * MOUNT_FILES_MAX)]
+    counts, sizes = Counter[str](), Counter[str]()
+    for entry in listed:
+        top = "" if source.file else os.fsdecode(entry.path.partition(b"/")[0])
+        counts[top] += b"/" in entry.path
+        sizes[top] += entry.size_bytes
+    if len(listed) > MOUNT_FILES_MAX:
+        parts = [(name, f"{count} files") for name, count in counts.most_common(LARGEST_SHOWN) if count]
+        limit_text = f"has more than {MOUNT_FILES_MAX} files, which is the most that a mount may have"
+    elif sizes.total() > MOUNT_BYTES_MAX:
+        parts = [(name, humanize.size(size)) for name, size in sizes.most_common(LARGEST_SHOWN) if name]
+        limit_text = f"has {humanize.size(sizes.total())}; the maximum for a deploy is {humanize.size(MOUNT_BYTES_MAX)}"
+    else:
+        return listed
+    raise TooLarge(f"{source.display_name} {limit_text}{_largest(parts)}")
 
 
 def _largest(parts: list[tuple[str, str]]) -> str:
     return f" (largest: {', '.join(f'{name} {size}' for name, size in parts)})" if parts else ""
 
 
-def _pack_entries(
-    root: Path,
-    display_name: str,
-    entries: list[PackEntry],
-    file: str,
-    owners: frozenset[int],
-    skipped_paths: list[str],
+def pack_entries(
+    source: Source,
+    entries: Iterable[PackEntry],
+    owners: frozenset[int] | None = None,
     mount_points: Iterable[Path] = (),
+    facts: ProjectFacts | None = None,
 ) -> PackedFiles:
-    base = os.fsencode(os.path.realpath(root))
+    """Packs these entries of the source, and the facts by which a host updates a volume. Raises CannotPack."""
+    owners = own_users() if owners is None else owners
     with _LayerWriter() as writer:
-        if file:
+        if source.file:
             writer.add(b"", ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
         for entry in entries:
-            uid, gid, mode = _attributes(entry.info, owners)
-            path = os.fsencode(file) or entry.path
-            source = base + (b"/" + entry.path if entry.path else b"")
-            name = f"{display_name}/{os.fsdecode(entry.path)}" if entry.path else display_name
-            try:
-                if stat.S_ISDIR(entry.info.st_mode):
-                    writer.add(path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
+            uid, gid, mode = attributes(entry.info, owners)
+            name = source.name_of(entry.path)
+            with errors_naming(name):
+                if entry.is_folder:
+                    writer.add(entry.path, ShippedEntry.KIND_FOLDER, mode, uid, gid)
                 elif stat.S_ISLNK(entry.info.st_mode):
-                    target = os.readlink(source).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
-                    writer.add(path, ShippedEntry.KIND_LINK, 0o777, uid, gid, target)
+                    writer.add(entry.path, ShippedEntry.KIND_LINK, 0o777, uid, gid, link_target(source, entry))
                 else:
                     bytes_max = max(MOUNT_BYTES_MAX, entry.info.st_size)  # it may have grown since its size was checked
-                    writer.add_file(path, mode, uid, gid, source, name, bytes_max)
-            except FileNotFoundError:
-                raise CannotPack(f"{name} disappeared while it was packed; try again") from None
-            except OSError as error:
-                if error.errno in (errno.EACCES, errno.EPERM):
-                    raise NotReadable(f"{name}: permission denied") from None
-                raise CannotPack(f"{name}: {error.strerror}") from None
+                    writer.add_file(entry.path, mode, uid, gid, source.location(entry.path), name, bytes_max)
         writer.add_folders(mount_points)
-        return writer.packed(file, skipped_paths)
+        if facts is not None:
+            writer.add_facts(facts)
+        return writer.packed(source.file, [*source.special_files])
 
 
-def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
+@contextmanager
+def errors_naming(name: str) -> Iterator[None]:
+    """Turns an error in reading a file into CannotPack."""
+    try:
+        yield
+    except FileNotFoundError:
+        raise CannotPack(f"{name} disappeared while it was packed; try again") from None
+    except OSError as error:
+        if error.errno in (errno.EACCES, errno.EPERM):
+            raise NotReadable(f"{name}: permission denied") from None
+        raise CannotPack(f"{name}: {error.strerror}") from None
+
+
+def link_target(source: Source, entry: PackEntry) -> bytes:
+    return os.readlink(source.location(entry.path)).replace(os.sep.encode(), b"/")  # noqa: PTH115 - bytes
+
+
+def opened(location: bytes) -> io.BufferedReader:
+    """Opens a file without following a link. Raises OSError."""
+    return os.fdopen(os.open(location, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY")), "rb")
+
+
+def attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
     """Returns the uid, gid and mode to store for a file.
 
     On the user's own files, the group write bit depends on the umask at checkout, so it is cleared unless the file is
@@ -299,7 +248,9 @@ class _LayerWriter:
         size_bytes: int = 0,
     ) -> None:
         """Adds an entry. `content` is the ShippedEntry field (a hash or link target); `data` is a file's content."""
-        self._tree.entries.add(path=path, kind=kind, mode=mode, uid=uid, gid=gid, content=content)
+        self._tree.entries.add(
+            path=path, kind=kind, mode=mode, uid=uid, gid=gid, content=content, size_bytes=size_bytes
+        )
         entry = tarfile.TarInfo(f"{TOP}/{os.fsdecode(path)}" if path else TOP)
         entry.mode = mode
         entry.uid = uid
@@ -327,22 +278,29 @@ class _LayerWriter:
                 kinds[path] = ShippedEntry.KIND_FOLDER
                 self.add(path, ShippedEntry.KIND_FOLDER, 0o755, OWNER_ID, OWNER_ID)
 
+    def add_facts(self, facts: ProjectFacts) -> None:
+        self._tree.facts.CopyFrom(facts)
+        data = facts.SerializeToString(deterministic=True)
+        entry = tarfile.TarInfo(FACTS)
+        entry.uid = entry.gid = OWNER_ID  # hosts learn the container's user from this
+        entry.size = len(data)
+        self._file.write(entry.tobuf(tarfile.PAX_FORMAT) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
+
     def add_file(
         self, path: bytes, mode: int, uid: int, gid: int, source_path: bytes, display_name: str, bytes_max: int
     ) -> None:
         """Adds a consistent copy of a file, retrying if it changes while it is read."""
         for _ in range(READ_TRIES_MAX):
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
-                descriptor = os.open(source_path, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
-                with os.fdopen(descriptor, "rb") as file:
-                    stat_before = os.fstat(descriptor)
+                with opened(source_path) as file:
+                    stat_before = os.fstat(file.fileno())
                     hasher = hashlib.sha256()
                     size_bytes = 0
                     while (data := file.read(CHUNK_BYTES)) and size_bytes <= bytes_max:
                         hasher.update(data)
                         copy.write(data)
                         size_bytes += len(data)
-                    stat_after = os.fstat(descriptor)
+                    stat_after = os.fstat(file.fileno())
                 if (
                     stat_before.st_mtime_ns == stat_after.st_mtime_ns
                     and stat_before.st_size == stat_after.st_size == size_bytes

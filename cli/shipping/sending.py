@@ -1,86 +1,129 @@
-"""Resolves a project's local mounts against the cluster's state, and uploads the missing files.
-
-A seeded volume starts with local files as its content, and later deploys update them. A kept file is one that a deploy
-does not update, because the app has changed it too.
-"""
+"""Resolves a project's local mounts against the cluster's state, and uploads the missing files."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
-from pathlib import Path
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TextIO
 
 from cli import image_archives
-from cli.boundary import Boundary
+from cli.compose.project import Project
 from cli.feature_level import require_level
 from cli.outside_files import report_outside_reads
-from cli.printing import humanize
-from cli.shipping.mounts import LocalMount, ResolvedMounts, ShippingRefused, resolve_mounts
+from cli.printing import humanize, output
+from cli.shipping import seed_messages
+from cli.shipping.app_files import AppFiles, Update
+from cli.shipping.importing import import_folder
+from cli.shipping.mounts import Deployed, ResolvedMounts, ShippingRefused, resolve_mounts
 from cli.shipping.packing import PackedFiles
+from cli.shipping.seeding import Seed
 from connection.cluster import Cluster
 from connection.failure import CommandFailed
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
+from proto.shipped_pb2 import KeptFile
+from proto.volume_data_pb2 import VolumeTarget
+from spec.volumes.storage import slot_stem
 
 SEND_SECONDS_MAX = 1800.0
 MESSAGE_BYTES = 512 << 10
-KEPT_SHOWN = 10
-_KEPT_REASONS = {
-    shipped_pb2.KeptFile.REASON_CHANGED: "which the app and the project have both changed",
-    shipped_pb2.KeptFile.REASON_REMOVED_BY_APP: "removed by the app and changed in the project: it stays removed",
-    shipped_pb2.KeptFile.REASON_REMOVED_BY_PROJECT: "changed by the app and removed from the project",
-    shipped_pb2.KeptFile.REASON_ADDED: "which the app has made, and the project has too",
-}
+NAMES_SHOWN = 10
+
+
+@dataclass
+class Shipment:
+    """Holds what a deploy has yet to do about its project's files, once their mounts are resolved."""
+
+    files: AppFiles
+    seeds: list[Seed] = field(default_factory=list)
+
+    def with_losses(self, plan: control_pb2.PlanAppReply) -> control_pb2.PlanAppReply:
+        """Adds the files that volumes would lose to the leader's plan, in place."""
+        plan.losses.extend(loss for seed in self.seeds for loss in seed_messages.losses(seed))
+        return plan
+
+    def import_large_folders(self, stream: TextIO) -> None:
+        """Call it when the deploy is confirmed, and before it begins. Raises CommandFailed."""
+        for seed in self.seeds:
+            if seed.imported is not None:
+                target = VolumeTarget(app=self.files.app, volume=seed.folder.imports_into, project_folder=True)
+                target.constraints.extend(text for spec in seed.folder.services for text in spec.constraints)
+                import_folder(self.files.cluster, self.files.operation, target, *seed.imported, stream)
+
+    def reporting_outcome(self, stream: TextIO) -> AbstractContextManager[None]:
+        """Surrounds the wait for the deploy. The app may write until its old tasks have stopped."""
+        updates = [
+            Update(seed.folder.volume, seed.packed.digest, partial(self._late_warnings, seed))
+            for seed in self.seeds
+            if seed.is_update and seed.packed is not None
+        ]
+        return self.files.reporting(updates, stream)
+
+    def _late_warnings(self, seed: Seed, _volume: str, kept: Sequence[KeptFile]) -> Iterator[str]:
+        announced = {file.path for file in seed.kept}
+        return seed_messages.kept_warnings(seed, self.files.app, [file for file in kept if file.path not in announced])
 
 
 def ship(
-    cluster: Cluster,
-    operation: str,
-    app: control_pb2.AppSpec,
-    mounts: Sequence[LocalMount],
-    project: Path,
-    boundary: Boundary,
-    *,
-    plan_only: bool = False,
-) -> tuple[list[str], list[str]]:
-    """Resolves the mounts in `app`, and returns their descriptions and any warnings.
+    cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
+) -> Shipment:
+    """Resolves the mounts in `app`, which has all or some of the project's services, and prints what each becomes.
 
     Uploads the files that the cluster lacks, unless `plan_only` is set. Raises CommandFailed.
     """
-    if not mounts:
-        return [], []
+    files = AppFiles(cluster, operation, app.name, app.tenant)
+    boundary = project.model.findings.boundary
+    report_outside_reads(cluster, operation, boundary)
+    if not any(mount.service in app.services for mount in project.mounts):
+        return Shipment(files)
     require_level(cluster, operation, COMPOSE_LEVEL, "files beside the Compose file")
-    request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
-    existing_volumes = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
+    with resolve(files, project, app) as resolved:
+        report_outside_reads(cluster, operation, boundary)
+        request = shipped_pb2.CheckShippedRequest(digests=sorted(resolved.uploads))
+        for volume, seed in sorted(resolved.seeds.items()):
+            if seed.packed is not None and not seed.packed.tree.HasField("facts"):
+                request.updates.add(volume=volume, tree=seed.packed.tree)
+        reply = files.check(request)
+        for digest in () if plan_only else reply.missing:
+            _send(cluster, operation, resolved.uploads[digest], app.name)
+    for line in resolved.lines:
+        print(line, file=stream)
+    seed_warnings = (text for seed in resolved.seeds.values() for text in seed_messages.warnings(seed, app.name))
+    for warning in (
+        *resolved.warnings,
+        *seed_warnings,
+        *_older_cluster_warnings(request, reply),
+        *_special_file_warnings(resolved),
+    ):
+        output.warn(warning)
+    return Shipment(files, [*resolved.seeds.values()])
+
+
+def resolve(files: AppFiles, project: Project, app: control_pb2.AppSpec) -> ResolvedMounts:
+    """Resolves the mounts in `app`, and neither uploads nor prints anything. Raises CommandFailed."""
+    reply = files.check()
+    existing = {volume.name: volume.seeded for volume in reply.volumes}
+
+    def ask(volume: str, tree: shipped_pb2.ShippedTree) -> list[shipped_pb2.VolumeDifferences]:
+        is_known = any(volume in (name, slot_stem(name)) for name in existing)
+        return files.compare(volume, tree) if is_known else []
+
+    deployed = (
+        Deployed(ask, {volume.name: volume.deployed for volume in reply.volumes}) if reply.protects_data else None
+    )
+    boundary = project.model.findings.boundary
     try:
-        resolved_mounts = resolve_mounts(app, mounts, project, existing_volumes, boundary)
+        return resolve_mounts(app, project.mounts, project.folder, existing, boundary, deployed, project.spec)
     except ShippingRefused as refusal:
         raise CommandFailed("", str(refusal)) from refusal
-    with resolved_mounts:
-        report_outside_reads(cluster, operation, boundary)
-        request.digests.extend(sorted(resolved_mounts.uploads))
-        for volume, packed_files in sorted(resolved_mounts.seeds.items()):
-            if volume in existing_volumes:
-                request.updates.add(volume=volume, tree=packed_files.tree)
-        reply = _check(cluster, operation, request)
-        if not plan_only:
-            for digest in reply.missing:
-                _send(cluster, operation, resolved_mounts.uploads[digest], app.name)
-        return resolved_mounts.lines, [
-            *resolved_mounts.warnings,
-            *_warnings(reply),
-            *_special_file_warnings(resolved_mounts),
-        ]
 
 
 def send_if_missing(cluster: Cluster, operation: str, packed: PackedFiles) -> None:
     """Uploads files that belong to no app, unless the cluster has them. Raises CommandFailed."""
-    if _check(cluster, operation, shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
+    if AppFiles(cluster, operation, "").check(shipped_pb2.CheckShippedRequest(digests=[packed.digest])).missing:
         _send(cluster, operation, packed)
-
-
-def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRequest) -> shipped_pb2.CheckShippedReply:
-    return cluster.read(operation).CheckShipped(request)
 
 
 def _send(cluster: Cluster, operation: str, packed_files: PackedFiles, app: str = "") -> None:
@@ -98,22 +141,26 @@ def _chunks(packed_files: PackedFiles) -> Iterator[bytes]:
     yield bytes(buffer)
 
 
-def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:
-    for volume in reply.differences:
-        if volume.problem:
+def _older_cluster_warnings(
+    request: shipped_pb2.CheckShippedRequest, reply: shipped_pb2.CheckShippedReply
+) -> Iterator[str]:
+    """Yields the warnings for volumes whose hosts merge every file, as before feature level 19."""
+    for volume in sorted({update.volume for update in request.updates} & {volume.name for volume in reply.volumes}):
+        yield (
+            f"until all hosts are upgraded, a deploy replaces and removes files in volume {volume} without a trash. "
+            "If it holds data, set `x-fairway: {mounts: {TARGET: data}}`"
+        )
+    for answer in reply.differences:
+        if answer.problem:
             yield (
-                f"volume {volume.volume} cannot be compared now ({volume.problem}): files that the app has changed "
+                f"volume {answer.volume} cannot be compared now ({answer.problem}): files that the app has changed "
                 "are kept, and the log of its host names them"
             )
-        for kept_file in volume.kept[:KEPT_SHOWN]:
-            reason = _KEPT_REASONS.get(kept_file.reason, "which differs")
-            yield f"volume {volume.volume} keeps {os.fsdecode(kept_file.path)}, {reason}"
-        if volume.kept_count > KEPT_SHOWN:
-            yield f"volume {volume.volume} keeps {volume.kept_count - KEPT_SHOWN} more files that the app has changed"
+        yield from seed_messages.conflict_warnings(answer.volume, answer.kept, answer.kept_count)
 
 
 def _special_file_warnings(resolved_mounts: ResolvedMounts) -> Iterator[str]:
     for packed_files in resolved_mounts.uploads.values():
         if packed_files.left_out:
-            names = ", ".join(packed_files.left_out[:KEPT_SHOWN])
+            names = ", ".join(packed_files.left_out[:NAMES_SHOWN])
             yield f"{humanize.plural(len(packed_files.left_out), 'socket or device')} stays here: {names}"

@@ -25,7 +25,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 @pytest.fixture(autouse=True)
 def _without_git(monkeypatch: pytest.MonkeyPatch) -> None:
     """A simulation starts no program, and a file from standard input counts as one of this checkout."""
-    monkeypatch.setattr("cli.git._git", lambda *_: None)
+    monkeypatch.setattr("cli.git._output", lambda *_, **__: None)
 
 
 @pytest.fixture(autouse=True)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import shutil
 import time
 from collections.abc import Iterator
@@ -31,6 +33,7 @@ services:
     init: true
     stop_grace_period: 2s
     volumes: ["./settings:/etc/editor", "./notes:/notes"]
+    x-fairway: {{mounts: {{/etc/editor: seed}}}}
 """
 
 
@@ -123,7 +126,7 @@ def test_tasks_of_a_lost_host_start_elsewhere_with_the_files(project: Project) -
     project.via = "host-1"
 
 
-def test_a_writable_folder_follows_the_project_where_the_app_has_not_changed_it(project: Project) -> None:
+def test_a_seeded_folder_follows_the_project_where_the_app_has_not_changed_it(project: Project) -> None:
     project.editor("echo mine > /etc/editor/b; echo own > /etc/editor/own; rm /etc/editor/c; echo x > /notes/kept")
     project.write(settings__a="a2", settings__b="b2", settings__d="d2")
     planned = project.cluster.fairway("plan", str(project.folder / "compose.yaml")).stderr
@@ -154,3 +157,34 @@ def test_a_changed_file_stays_until_the_project_has_another(project: Project) ->
     project.write(motd="good day")
     project.deploy()
     assert project.run("web.1", "cat", "/etc/motd") == "good day"
+
+
+def test_folders_keep_the_owner_that_a_program_becomes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It starts as root and goes on as the folders' owner, as images with PUID do. The image has /www too."""
+    media = Project(cluster, f"media-{cluster.lab.name}")
+    top = cluster.folder / "media"
+    for name in ("config/sub", "downloads", "pages"):
+        (top / name).mkdir(parents=True)
+    (top / "config/sub/old").write_text("x")
+    for path in top.rglob("*"):
+        os.chown(path, 999, 999)
+    mounts = [f"./media/{name}" for name in ("config:/config", "downloads:/downloads", "pages:/www")]
+    file = json.dumps(
+        {"name": media.app, "services": {"app": {"image": "static-web:1", "init": True, "volumes": mounts}}}
+    )
+    write = (
+        "su",
+        "service",
+        "-c",
+        "touch /downloads/new /www/new; cd /config/sub; for f in *; do : >>$f; done; : >n; rm n",
+    )
+    monkeypatch.setenv("SUDO_UID", "999")
+    cluster.deploy(file)
+    assert not cluster.fairway("exec", f"{media.app}/app", "--", *write).stderr
+    monkeypatch.delenv("SUDO_UID")  # as CI does
+    (top / "config/sub/added").write_text("x")
+    cluster.deploy(file)
+    assert not cluster.fairway("exec", f"{media.app}/app", "--", *write).stderr
+    assert media.run("app", "stat", "-c", "%u", "/config/sub/added") == "999\n"
+    cluster.remove(media.app)
+    shutil.rmtree(top)

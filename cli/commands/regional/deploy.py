@@ -31,6 +31,7 @@ from cli.ownership import confirm_take_over, describe_take_over, removed_service
 from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from cli.shipping.sending import Shipment, ship
 from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster, feature_level_of
 from connection.failure import (
@@ -63,6 +64,7 @@ class Wave:
     warnings: Warnings
     state: str = "not started"
     problem: str = ""
+    shipment: Shipment | None = None
     rollback: RegionRollback | None = None
     reply: control_pb2.DeployAppReply | None = None
 
@@ -168,9 +170,9 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
         project = wave.project
         app = wave.request.app
         with named_failures(wave.region):
-            single.ship_files(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
+            wave.shipment = ship(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
             single.prepare_images(options, cluster, project, wave.request, stream)
-            fetch_plan = partial(single.ask_for_plan, cluster, f"deploy {wave.app}", project, wave.request)
+            fetch_plan = partial(single.plan_with_files, wave.shipment, project, wave.request)
             if may_stop(options):  # a new image may cause changes that the first plan did not include
                 confirm_losses(options, wave.app, fetch_plan(), wave.warnings, fetch_plan)
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
@@ -178,7 +180,9 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
 
 def _deploy(options: argparse.Namespace, wave: Wave, timeout: Timeout, settle_ms: int | None, stream: TextIO) -> None:
     operation = f"deploy {wave.app}"
+    assert wave.shipment is not None
     try:
+        wave.shipment.import_large_folders(stream)
         if options.rollback:
             rollback = RegionRollback(wave.cluster, wave.region, wave.app, stream)
             if rollback.before and feature_level_of(wave.cluster, operation) >= RELEASES_LEVEL:
@@ -201,7 +205,9 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout: Timeout, settle_ms
     rollout = single.rollout_to_follow(wave.request, reply, settle_ms)
     success_message = f"Deployed {wave.app} in {wave.region}"
     rolls_back = wave.request.app.roll_back_on_failure
-    if follow_deploy(wave.cluster, rollout, reply, timeout, stream, success_message, rolls_back) != EXIT_OK:
+    with wave.shipment.reporting_outcome(stream):
+        exit_code = follow_deploy(wave.cluster, rollout, reply, timeout, stream, success_message, rolls_back)
+    if exit_code != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
 

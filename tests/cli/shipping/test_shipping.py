@@ -16,6 +16,7 @@ from cli.compose.problems import ComposeRefused
 from cli.shipping import mounts, packing
 from cli.shipping.mounts import ResolvedMounts, ShippingRefused
 from cli.shipping.names import volume_name
+from cli.shipping.scanning import CannotPack
 from proto import control_pb2
 from proto.formats.shipped_files import OWNER_ID, TOP
 from proto.objects_pb2 import Mount
@@ -113,7 +114,7 @@ def test_a_file_that_changes_while_it_is_packed_is_refused(folder: Path, monkeyp
         return hashed(*data)
 
     monkeypatch.setattr(packing.hashlib, "sha256", sha256_while_the_file_grows)
-    with pytest.raises(packing.CannotPack, match=r"\./conf/log changes while it is packed"):
+    with pytest.raises(CannotPack, match=r"\./conf/log changes while it is packed"):
         packing.pack(folder, "./conf")
 
 
