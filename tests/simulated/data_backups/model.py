@@ -72,7 +72,9 @@ class History:
         self._rows = self._good_rows = self._good_id = ""
         self._listed: dict[str, Any] = {}
         self._cluster.fairway("backup", "target", "create", "offsite", *self._access())
-        self._cluster.fairway("backup", "target", "create", "nas", "--repository=/nas", f"--password-file={self._password}")
+        self._cluster.fairway(
+            "backup", "target", "create", "nas", "--repository=/nas", f"--password-file={self._password}"
+        )
         self._targets = TARGETS[seed % len(TARGETS)]
         self._keeps = dict.fromkeys(("offsite", "nas"), KEEPS[0])
         self._deploy()

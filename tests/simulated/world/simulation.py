@@ -161,6 +161,7 @@ class Simulation:
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
+        self.client_programs: set[str] = set()  # real ones that may run on the operator's files, such as git
         self.trace: list[tuple[float, str, str]] = []
         self.problems: list[str] = []
         self.ending = False
@@ -379,8 +380,17 @@ def _refuse_network(host: object, *_: object, **__: object) -> None:
     raise NotImplementedError(f"a simulation must not reach {host} through this machine's network")
 
 
-def _refuse_program(popen: subprocess.Popen[bytes], arguments: object, *_: object, **__: object) -> None:
-    raise NotImplementedError(f"a simulation starts no real program: {arguments}")
+def _start_program(
+    start: Callable[..., None],
+    allowed: set[str],
+    popen: subprocess.Popen[bytes],
+    arguments: Any,
+    *more: Any,
+    **keys: Any,
+) -> None:
+    if not (isinstance(arguments, list) and arguments[0] in allowed):
+        raise NotImplementedError(f"a simulation starts no real program: {arguments}")
+    start(popen, arguments, *more, **keys)
 
 
 @contextlib.contextmanager
@@ -388,6 +398,7 @@ def simulated(seed: int) -> Iterator[Simulation]:
     """One at a time in a process. For as long as it lasts, randomness is the seed's and no thread call has a thread."""
     simulation = Simulation(seed)
     entropy, before = simulation.random("entropy").randbytes, random.getstate()
+    start = subprocess.Popen.__init__
     replaced = (
         (trio_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
         (trio_run, "_r", simulation.random("scheduler")),
@@ -401,7 +412,11 @@ def simulated(seed: int) -> Iterator[Simulation]:
         (os, "fsync", lambda _: None),
         (os, "chown", lambda *_, **__: None),  # it needs root, so the owners of files are not simulated
         (os, "fchown", lambda *_: None),
-        (subprocess.Popen, "__init__", _refuse_program),
+        (
+            subprocess.Popen,
+            "__init__",
+            lambda *given, **keys: _start_program(start, simulation.client_programs, *given, **keys),
+        ),
         (socket, "getaddrinfo", _refuse_network),
         (trio.socket, "getaddrinfo", _refuse_network),
         (trio, "open_tcp_stream", _refuse_network),

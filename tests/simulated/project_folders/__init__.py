@@ -1,0 +1,1 @@
+"""Folders of a project that become volumes, through deploys from several machines."""
