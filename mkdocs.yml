@@ -64,6 +64,7 @@ nav:
       - Apps:
           - reference/compose.md
           - reference/project-files.md
+          - reference/project-folders.md
           - reference/images.md
           - reference/secrets.md
           - reference/permissions.md
