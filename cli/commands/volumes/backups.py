@@ -14,12 +14,12 @@ import sys
 import time
 
 from cli.commands.undo import print_undo, warn_unless_kept
+from cli.commands.volumes.restored_tasks import wait_until_served
 from cli.connection import connect
 from cli.durations import since_unix_ms
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from cli.progress.replaced_tasks import wait_for_replaced_tasks
-from cli.progress.restored_tasks import wait_until_served
 from cli.progress.waiting import Wait, waiting
 from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster

@@ -11,11 +11,11 @@ import time
 
 from cli.commands.undo import list_trash, origin_of, print_undo
 from cli.commands.volumes.changes import wait_for_volume
+from cli.commands.volumes.restored_tasks import wait_until_served
 from cli.connection import connect
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
 from cli.progress.replaced_tasks import wait_for_replaced_tasks
-from cli.progress.restored_tasks import wait_until_served
 from cli.questions import agrees, asks_first
 from cli.timeouts import command_timeout
 from connection.cluster import Cluster
