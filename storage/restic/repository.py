@@ -17,9 +17,9 @@ import trio
 from proto.data_backups_pb2 import BackupAccess, BackupResult, BackupSnapshot, HiddenVersions
 from proto.process import clock
 from proto.process.background_loops import innermost
+from proto.process.birth_time import birth_time_ns
 from proto.process.folders import is_full
 from spec.volumes.backups import is_folder, literal_pattern
-from storage.birth_time import birth_time_ns
 from storage.errors import NoSpace
 from storage.restic import hidden_versions, process, tags
 from storage.restic.bucket import open_bucket

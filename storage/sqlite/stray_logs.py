@@ -20,9 +20,9 @@ import trio
 
 from proto.formats.databases import HEAD_BYTES, is_sqlite_log
 from proto.process import durable
+from proto.process.birth_time import birth_time_ns
 from storage import erase
 from storage.beneath import opened_folder, opened_top, split
-from storage.birth_time import birth_time_ns
 from storage.errors import StorageFailure
 from storage.sqlite import files, worker
 from storage.sqlite.process import RunWorker
