@@ -297,7 +297,9 @@ def _check_no_unremoved_data(store: Store, node: objects.Node) -> None:
 
     if names := sorted(map(describe, unremoved_data(store, node))):
         advice = _advice_on_data(
-            node, "bring an entry to its task with `fairway trash restore ID`, or save it with `fairway volume export`"
+            node,
+            "move a volume with `fairway volume move`, bring an entry to its task with `fairway trash restore ID`, or "
+            "save either with `fairway volume export`",
         )
         raise Refused(
             f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}; {advice}",

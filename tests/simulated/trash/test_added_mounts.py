@@ -88,6 +88,10 @@ def test_a_folder_that_the_project_lacks_starts_with_the_data(one, place):
     filled(one, **OLD_PLACES[place])
     deploy(one, STRICT, named={}, volumes=["./db:/data/db"])
     assert read(one, "db/rows") == "mine"
+    (one.folder / "db").mkdir()
+    (one.folder / "db/rows").write_text("a developer's")
+    deploy(one, named={}, volumes=["./db:/data/db"], environment={"A": "b"})
+    assert (read(one, "db/rows"), read(one, "db/sub/photo")) == ("mine", "a cat")
 
 
 @pytest.mark.parametrize("mount", ["./seed:/data/db", "./seed:/data:ro", "./seed/rows:/data/db/rows"])

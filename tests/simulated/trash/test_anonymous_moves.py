@@ -180,7 +180,7 @@ def test_an_operator_moves_them(workers):
     write(workers, files__photo="a cat")
     stop(workers)
     workers.fairway("host", "drain", new.name)
-    assert NAME in refused(workers, "host", "rm", new.name)
+    assert "volume move" in refused(workers, "host", "rm", new.name)
     workers.fairway("volume", "move", NAME, last.name)
     workers.fairway("scale", "db/s=1")
     assert (home(workers), read(workers, "db/rows"), read(workers, "files/photo")) == (last, "mine", "a cat")
