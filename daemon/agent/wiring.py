@@ -94,7 +94,9 @@ def volumes(parts: Parts) -> Iterator[Feature]:
     yield Feature(
         vital_loops=[host_volumes.run],
         background_loops={
-            "unchanged volumes": partial(watch_unchanged, local_volumes, parts.view, parts.reports),
+            "unchanged volumes": partial(
+                watch_unchanged, local_volumes, parts.view, parts.reports, parts.lone_files.written_to
+            ),
             "presence of volumes": data_guard.run,
             "mounts of tasks": MountWatch(host_volumes.host).run,
             "trash": trash.run,

@@ -25,6 +25,7 @@ from daemon.agent.tasks.hooks import TaskHooks
 from daemon.agent.tasks.init_tasks import InitTasks
 from daemon.agent.tasks.ipv6_servers import Ipv6Servers
 from daemon.agent.tasks.listeners import Listeners
+from daemon.agent.tasks.lone_files import LoneFiles
 from daemon.agent.tasks.network_mode import LOOPBACK, SELF, address_within, host_name, resolv_conf
 from daemon.agent.tasks.permissions import HostGuard
 from daemon.agent.tasks.probes import SEEN_READY, TaskProbes
@@ -103,10 +104,12 @@ class ContainerHost:
         fence_kill: Callable[[str], FenceKill | None],
         restore_gate: RestoreGate,
         anonymous: AnonymousFolders,
+        lone_files: LoneFiles,
         mount_guard: MountGuard,
     ) -> None:
         self._mount_guard = mount_guard
         self._anonymous = anonymous
+        self._lone_files = lone_files
         self._restore_gate = restore_gate
         self._runtime = runtime
         self._network = network
@@ -124,7 +127,7 @@ class ContainerHost:
         self.fence_kill = fence_kill
         self._hooks = TaskHooks(runtime, folders.notes)
         self.hand_over = self._hooks.hand_over  # runs the hook that makes a primary give up its role
-        self._init_tasks = InitTasks(runtime, images, view)
+        self._init_tasks = InitTasks(runtime, images, view, lone_files)
         self._ipv6_servers = Ipv6Servers(network, runtime)
         self._with_anonymous_volumes: set[str] = set()  # ids of tasks with anonymous volumes
         # by task id: mount points of volumes that began with files of an image
@@ -159,6 +162,7 @@ class ContainerHost:
         project_files = await self._project_files.prepare(task, progress)
         open_volumes = await self._open_volumes(task, progress)
         progress("setting up its network and mounts")
+        await self._lone_files.before_start(task, open_volumes)  # before a deploy can take a database for unchanged
         request = with_volumes(await self._request(task, project_files, open_volumes, progress), open_volumes)
         if task.spec.container.init_tasks:
             with self._runtime.hold_log(task.meta.id):
@@ -172,6 +176,7 @@ class ContainerHost:
             # Wait until the network has applied them.
             with trio.move_on_after(ADMISSION_S_USUAL):
                 await self._wait_for_firewall(task)
+        await self._lone_files.note(request, open_volumes)
         if task.spec.container.attached:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
@@ -343,6 +348,7 @@ class ContainerHost:
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:
+        await self._lone_files.observe(task, pid)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ipv6_servers.follow, task)
             await self._restore_gate.watch(task, lambda gated: self._wait_ready(task, pid, known, gated), report)
@@ -444,8 +450,13 @@ class ContainerHost:
         await self._runtime.wait_logged(task.meta.id)
 
     async def losses(self, task: objects.Task) -> str:
-        """Describes the task's changes to its project files, which are lost when it is replaced."""
-        return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
+        """Describes the task's changes to its project files, which are lost when it is replaced.
+
+        It first saves the commits to a database that was mounted alone, which must precede the report of the end.
+        """
+        problem = await self._lone_files.after_end(task.meta.id)
+        changes = await self._project_files.changed(task, keeps_files=self.keeps_data(task))
+        return "; ".join(filter(None, [problem, changes]))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
         """Classifies what the task has written to its writable layer.
@@ -483,6 +494,7 @@ class ContainerHost:
         Never deletes a writable layer that was kept for a successor: this host's record of the task may be outdated,
         and a successor may already have the layer.
         """
+        await self._lone_files.after_end(task.meta.id)
         if keeps_layer:
             await self._runtime.layers.keep(layer_of(task))
         await self._runtime.delete(task.meta.id)

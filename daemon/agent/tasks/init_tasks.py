@@ -15,6 +15,7 @@ import trio
 
 from daemon.agent.images.agent import ImageAgent
 from daemon.agent.task_failure import TaskFailure
+from daemon.agent.tasks.lone_files import LoneFiles
 from daemon.node.host.view import HostView
 from daemon.state.images import SHARED, ImageScope, scope_of
 from daemon.state.tenants import tenant_of
@@ -24,6 +25,7 @@ from runtime.images.names import normalise_reference
 from runtime.logs import ids as log_ids
 from runtime.model import ContainerExit, ContainerRequest
 from runtime.runtime import Runtime
+from storage.errors import StorageFailure
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +33,8 @@ LABEL_INIT = "fairway.init"  # its value is the init task's number, from 1
 
 
 class InitTasks:
-    def __init__(self, runtime: Runtime, images: ImageAgent, view: HostView) -> None:
+    def __init__(self, runtime: Runtime, images: ImageAgent, view: HostView, lone_files: LoneFiles) -> None:
+        self._lone_files = lone_files
         self._runtime = runtime
         self._images = images
         self._view = view
@@ -68,6 +71,7 @@ class InitTasks:
     async def _run_one(self, request: ContainerRequest, grace_ms: int) -> ContainerExit:
         try:
             await self._runtime.create(request)
+            await self._lone_files.note(request, {})
             await self._runtime.start(request.id)
             return await self._runtime.wait(request.id)
         except trio.Cancelled:
@@ -88,8 +92,9 @@ class InitTasks:
 
     async def _delete(self, container_id: str) -> None:
         try:
+            await self._lone_files.after_end(container_id)
             await self._runtime.delete(container_id)
-        except RuntimeFailure as error:  # any leftover is removed with the task
+        except (RuntimeFailure, StorageFailure, OSError) as error:  # any leftover is removed with the task
             logger.warning("container %s: %s", container_id, error)
 
     def _digest(self, task: objects.Task, init: objects.InitTask, name: str) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from daemon.agent.reports import Reports
 from daemon.node.host.view import HostView
@@ -19,8 +21,10 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 5.0
 
 
-async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
-    """Polls and reports until cancelled."""
+async def watch_unchanged(
+    volumes: LocalVolumes, view: HostView, reports: Reports, written_to: Callable[[Iterable[Path]], set[Path]]
+) -> None:
+    """Polls and reports until cancelled. `written_to` picks the folders whose databases have commits elsewhere."""
     while True:
         try:
             # tasks with `on_disconnect: keep` go on writing on a lost host
@@ -33,6 +37,8 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
             volume_ids = sorted(
                 volume.meta.id for volume in plain_volumes if not any(uses(task, volume) for task in surviving_tasks)
             )
+            written = written_to(map(volumes.path, volume_ids))
+            volume_ids = [volume_id for volume_id in volume_ids if volumes.path(volume_id) not in written]
             reports.volumes_unchanged(list(await volumes.unchanged(volume_ids)) if volume_ids else [])
         except (StorageFailure, OSError) as error:
             logger.warning("whether volumes here have changed is not known: %s", error)

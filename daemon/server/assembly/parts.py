@@ -38,6 +38,7 @@ from daemon.agent.secrets import SecretAgent
 from daemon.agent.tasks.attachments import Attachments
 from daemon.agent.tasks.container import ContainerHost
 from daemon.agent.tasks.etc_files import TaskFolders
+from daemon.agent.tasks.lone_files import LoneFiles
 from daemon.agent.tasks.permissions import HostGuard
 from daemon.agent.tasks.restore_gate import RestoreGate
 from daemon.agent.tasks.saved_state import SavedTaskState
@@ -255,6 +256,9 @@ class Parts:
         host = VolumeHost(node_id, view, reports, peers, disks, holds, mounts, agent.may_have, self.contact.is_copy)
         host.statvfs = machine.system.statvfs
         self.garbage.on_volume_pruned = disks.note_set_aside
+        self.lone_files = LoneFiles(
+            self.config.host.state_folder, self.runtime, self.view, volumes, self.machine.sqlite_worker()
+        )
         self.anonymous_volumes = AnonymousVolumes(host, volumes, self._image_volumes)
         self.host_volumes = host_volumes = HostVolumes(host, link.leader, machine.renewal_thread())
         self.data_guard = DataGuard(host_volumes.host, volumes, host_volumes.open, agent.may_still_write)
@@ -299,6 +303,7 @@ class Parts:
             self.host_volumes.fence_kill,
             self.restore_gate,
             self.anonymous_volumes,
+            self.lone_files,
             self.mount_guard,
         )
 
