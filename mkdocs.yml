@@ -48,6 +48,7 @@ nav:
       - guides/ci.md
       - guides/monitoring.md
       - guides/hosts.md
+      - guides/disks.md
       - guides/team.md
       - guides/undo.md
       - guides/restore.md

@@ -43,6 +43,9 @@ class _Database:
         await feed(self._take)
         return []
 
+    async def wait_ready(self, *_task) -> None:
+        pass
+
     async def check(self, *_task, drill: bool) -> None:
         pass
 
