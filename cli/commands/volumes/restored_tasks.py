@@ -11,7 +11,8 @@ from cli.printing import output
 from cli.printing.jobs import JOB_KINDS
 from cli.progress.serving import check_serving
 from cli.progress.stages import ended
-from cli.progress.waiting import Wait, WaitedTooLong
+from cli.progress.tasks import WaitedTooLong
+from cli.progress.waiting import Wait
 from connection.cluster import Cluster
 from connection.failure import CommandFailed
 from proto.control_pb2 import ListTasksRequest

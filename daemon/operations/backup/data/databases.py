@@ -16,6 +16,7 @@ from daemon.agent.volume_names import volume_ids
 from daemon.node.host.view import HostView
 from daemon.operations.backup.data.retries import enter_phase
 from daemon.operations.backup.data.work import BackupContext
+from daemon.state.task_spec import spec_of
 from proto.data_backups_pb2 import BackupResult
 from proto.rules.copy_rules import printable
 from runtime.in_root import open_folder_of_process
@@ -51,7 +52,7 @@ class Databases:
         mounts = defaultdict(list)
         for user in context.users():
             ids = volume_ids(user.task, self.view)
-            for mount in user.task.spec.container.mounts:
+            for mount in spec_of(user.task).container.mounts:
                 if mount.subpath and not mount.read_only and ids.get(mount.source) == context.volume.meta.id:
                     parent, name = posixpath.split(posixpath.normpath(mount.target))
                     folder = None
