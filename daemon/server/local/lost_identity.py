@@ -121,6 +121,8 @@ class LostIdentity:
         self.set_state_aside()
         damaged.set_aside(self._config.identity_folder)
         self.disk.forget()
+        with contextlib.suppress(FileNotFoundError):  # a bare mount point was left as it was until now
+            self._state_folder.chmod(0o700)
         self.forget()
 
     def forget(self) -> None:
