@@ -12,6 +12,7 @@ from proto.process import durable
 from proto.shipped_pb2 import FolderRecord
 from storage.errors import InvalidMount, NotFound
 from storage.mount_sources import checked_source
+from storage.trees import is_empty
 
 log = logging.getLogger(__name__)
 
@@ -21,7 +22,9 @@ RECORD = "shipped.pb"
 def read(data: Path) -> FolderRecord:
     """Returns the volume's record. Its digest is empty if no deploy has put files there."""
     try:
-        return FolderRecord.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
+        record = FolderRecord.FromString(checked_source(data.parent, RECORD, file=True).path.read_bytes())
+        is_unfinished_import = record.needs_owner and data.is_dir() and is_empty(data)  # the record is written first
+        return FolderRecord() if is_unfinished_import else record
     except NotFound:
         return FolderRecord()
     except (DecodeError, InvalidMount):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -74,10 +75,19 @@ def test_a_file_that_changes_meanwhile_stops_the_deploy_and_the_next_one_sends_a
     assert laptop.seen("/data") == files_in(laptop.folder / "data")
 
 
+def test_it_is_sent_again_if_its_host_failed_at_the_last_step(laptop, monkeypatch):
+    laptop.compose("./data:/data").write(FILMS)
+    with monkeypatch.context() as patched:
+        patched.setattr("storage.volume_import.put_in_place", Mock(side_effect=OSError("the disk fails")))
+        assert "the disk fails" in laptop.deploy(ok=False).stderr
+    laptop.deploy()
+    assert laptop.seen("/data") == files_in(laptop.folder / "data")
+
+
 def test_it_is_not_sent_again_after_a_deploy_that_failed(laptop, monkeypatch):
     laptop.compose("./data:/data").write(FILMS)
     with monkeypatch.context() as patched:
-        patched.setattr("cli.commands.deploy.send", lambda *_: (_ for _ in ()).throw(KeyboardInterrupt))
+        patched.setattr("cli.commands.deploy.send", Mock(side_effect=KeyboardInterrupt))
         laptop.deploy(ok=False)
     assert "Sending" not in laptop.deploy().stdout
     assert laptop.seen("/data") == files_in(laptop.folder / "data")
