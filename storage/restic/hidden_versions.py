@@ -39,7 +39,7 @@ async def tend(bucket: Bucket, now_unix_ms: int, purge_after_ms: int) -> HiddenV
     """Deletes the files that have been hidden for `purge_after_ms`, unless that is 0, and measures the others."""
     rule = await _has_expiry_rule(bucket)
     hidden = HiddenVersions(expire=bool(rule))
-    due_files = []
+    due_files: list[_File] = []
     async for file in _hidden_files(bucket):
         age_ms = now_unix_ms - file.hidden_unix_ms
         if 0 < purge_after_ms <= age_ms and len(due_files) < PURGED_MAX:

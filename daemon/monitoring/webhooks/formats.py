@@ -202,6 +202,7 @@ def _for_alertmanager(alert: Alert, envelope: Envelope, firing: bool) -> dict[st
         "tenant": alert.meta.tenant,
         "app": alert.app,
         "subject": alert.subject,
+        "part": alert.part,
     }
     annotations_by_name = {"summary": alert.reason, "description": alert.advice, "logs": "\n".join(alert.log_lines)}
     ends_unix_ms = now_unix_ms + ALERTMANAGER_VALID_MS if firing else alert.resolved_unix_ms or now_unix_ms

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from daemon.monitoring.health.findings import Check, shown_note
-from daemon.state.backup_schedules import is_scheduled
+from daemon.state.backup_schedules import is_scheduled, last_regular_result
 from daemon.state.claims import has_held_data
 from daemon.state.services import is_job
 from daemon.state.tasks import data_mounts
@@ -155,7 +155,7 @@ def _inconsistent_backups(
                 backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
                 yield shown_note(BACKUPS, message, f"give the service `x-fairway: {{backup: {backup}}}`")
     for volume in unnamed.values():
-        if recipes := volume.backup_status.good.live_servers:
+        if recipes := last_regular_result(volume).live_servers:
             message = (
                 f"volume {name_in_cluster(volume)} has the files of a database server, and is backed up as a live copy"
             )
@@ -165,7 +165,7 @@ def _inconsistent_backups(
 
 def _live_sqlite_copies(volumes: Sequence[Volume]) -> Iterator[Finding]:
     for volume in volumes:
-        if databases := volume.backup_status.good.live_databases:
+        if databases := last_regular_result(volume).live_databases:
             message = f"the last backup of volume {name_in_cluster(volume)} may have inconsistent SQLite databases"
             advice = "remove the cause, or give the service its own `dump` and `load` in x-fairway.backup"
             yield shown_note(BACKUPS, f"{message}: {'; '.join(databases)}", advice)

@@ -6,7 +6,9 @@ Project files are the files beside a Compose file that its services mount. They 
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
+import math
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from pathlib import Path
@@ -20,13 +22,16 @@ from daemon.state.images import images_in_use
 from proto import objects_pb2 as objects
 from proto.formats.backup_file import read_files
 from proto.formats.shipped_files import archive_ends, is_project_files
+from proto.process.folders import is_full
 from raft.store import Store
 from runtime.errors import RuntimeFailure
 from runtime.images.store import ImageStore
+from storage.restic.workspace import MEMORY_FOLDER
 
 logger = logging.getLogger(__name__)
 
 PIECE_BYTES = 256 << 10
+IN_MEMORY_BYTES_MAX = 128 << 20  # of all archives, while the disk is full
 
 
 def referenced_project_files(store: Store) -> dict[str, str]:
@@ -47,21 +52,27 @@ class FileArchives:
     @contextlib.asynccontextmanager
     async def written(self, names_by_digest: Mapping[str, str]) -> AsyncIterator[dict[str, Path]]:
         """Yields name -> path of a temporary archive. Files that no host has any more are logged and left out."""
-        await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
-        with tempfile.TemporaryDirectory(dir=self._folder, prefix="backup-") as folder:
+        if is_disk_full := await trio.to_thread.run_sync(is_full, self._folder):
+            parent = MEMORY_FOLDER
+        else:
+            parent = self._folder
+            await trio.to_thread.run_sync(lambda: parent.mkdir(mode=0o700, parents=True, exist_ok=True))
+        left_bytes = IN_MEMORY_BYTES_MAX if is_disk_full else math.inf
+        with tempfile.TemporaryDirectory(dir=parent, prefix="backup-") as folder:
             paths: dict[str, Path] = {}
             for count, (digest, name) in enumerate(sorted(names_by_digest.items())):
                 path = Path(folder, str(count))
                 try:
                     await self._agent.ensure_fetched(digest, name, lambda _: None)
-                    await self._write(digest, path)
+                    left_bytes -= await self._write(digest, path, left_bytes)
                 except (TaskFailure, RuntimeFailure) as error:
                     logger.warning("the backup is without the files %s: %s", name, error)
                 else:
                     paths[name] = path
             yield paths
 
-    async def _write(self, digest: str, path: Path) -> None:
+    async def _write(self, digest: str, path: Path, bytes_max: float) -> int:
+        """Writes one archive, and returns its size. Raises OSError."""
         manifest, config = await self._images.documents(digest)
         head, tail = archive_ends(manifest, config)
         layer = (await self._images.blobs(digest))[-1]
@@ -69,8 +80,11 @@ class FileArchives:
             file.write(head)
             async with contextlib.aclosing(self._images.read_blob(layer)) as chunks:
                 async for data in chunks:
+                    if file.tell() + len(data) > bytes_max:
+                        raise OSError(errno.ENOSPC, "the disk is full, and the project files are too large for memory")
                     file.write(data)
             file.write(tail)
+            return file.tell()
 
     async def load(self, backup: BinaryIO) -> None:
         """Loads all archives from a backup that has been verified. Raises RuntimeFailure, OSError."""
