@@ -38,6 +38,7 @@ from daemon.agent.tasks.templates import expand_templates
 from daemon.agent.tasks.volumes import (
     AnonymousFolders,
     FenceKill,
+    MountNotes,
     OpenVolume,
     TaskVolume,
     fill_from_image,
@@ -48,7 +49,6 @@ from daemon.agent.tasks.volumes import (
     with_volumes,
 )
 from daemon.agent.volume_names import volume_ids
-from daemon.agent.volumes.mount_guard import MountGuard
 from daemon.node.host.view import HostView
 from daemon.node.identity.variable_sealing import is_sealed
 from daemon.state.services import is_job
@@ -105,7 +105,7 @@ class ContainerHost:
         restore_gate: RestoreGate,
         anonymous: AnonymousFolders,
         lone_files: LoneFiles,
-        mount_guard: MountGuard,
+        mount_guard: MountNotes,
     ) -> None:
         self._mount_guard = mount_guard
         self._anonymous = anonymous

@@ -63,6 +63,16 @@ class AnonymousFolders(Protocol):
     async def close(self, task: objects.Task) -> None: ...
 
 
+class MountNotes(Protocol):
+    """Records what tasks have mounted; daemon/agent/volumes/mount_guard.py implements it."""
+
+    async def wait_unmoved(self, progress: Callable[[str], None]) -> None: ...
+
+    async def note(self, task_id: str, mounts: Iterable[PreparedMount], volumes: Iterable[objects.Volume]) -> None: ...
+
+    async def release(self, task_id: str) -> None: ...
+
+
 OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[TaskVolume]]  # task id, volume, progress
 
 

@@ -279,8 +279,10 @@ class User(DiskMoves):
                 await self.prune()
         for name, volume in cluster.volumes.items():
             if volume.HasField("anonymous") and volume.meta.id not in present:
-                with contextlib.suppress(Refused):  # a task has started empty on it
-                    cluster.change(name, remove=True)
+                async with self._stopped(name):  # a task may be waiting for it
+                    await cluster.settle()
+                    with contextlib.suppress(Refused):
+                        cluster.change(name, remove=True)
         await self._delete_stale_entries()
         for name, volume in cluster.volumes.items():
             if volume.HasField("search"):
