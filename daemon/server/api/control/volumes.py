@@ -64,6 +64,8 @@ class ControlVolumes:
     async def export_volume(self, request: storage.ExportVolumeRequest, call: Call, send: Send) -> None:
         from daemon.workloads.commands.volumes import plan_export
 
+        if not (request.live or request.snapshot):
+            await wait_released(call, request.volume)
         node_id, host_request = plan_export(await call.current_store(), request)
         await call.audit(lookup.find_volume(call.store, request.volume))
         await call.forward_to(node_id, "ExportVolume", host_request, send)
