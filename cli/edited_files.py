@@ -41,7 +41,7 @@ class EditedFiles:
             self._resolved = AppSpec()
             app = deepcopy(local_project.spec)
             files = AppFiles(cluster, f"restart {service.app}", service.app, service.meta.tenant)
-            with suppress(CommandFailed), resolve(files, local_project, app):
+            with suppress(CommandFailed), resolve(files, local_project.local, app):
                 self._resolved = app
         for mount in self._resolved.services[service.meta.name].container.mounts:
             if deployed_digests.pop(mount.shipped.source, mount.shipped.digest) != mount.shipped.digest:

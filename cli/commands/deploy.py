@@ -71,7 +71,7 @@ def deploy(options: argparse.Namespace) -> int:
     print_files_read(project)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
-    shipment = ship(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
+    shipment = ship(cluster, f"deploy {name}", project.local, request.app, stream, plan_only=False)
     prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
     warnings = Warnings()
@@ -179,7 +179,7 @@ def plan_request(
     """Asks the cluster what a deploy would change, without building or uploading anything."""
     operation = f"plan {request.app.name}"
     require_supported(cluster, operation, request)
-    shipment = ship(cluster, operation, project, request.app, stream, plan_only=True)
+    shipment = ship(cluster, operation, project.local, request.app, stream, plan_only=True)
     if request.HasField("from_release"):
         warn_of_other_options(project.model, request, cluster)
     else:

@@ -16,7 +16,7 @@ from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
 from cli.compose.routes.importing import with_routes
 from cli.compose.tree import all_nodes, format_key_path, nearest
-from cli.shipping.mounts import LocalMount
+from cli.shipping.mounts import LocalMount, LocalProject
 from proto import control_pb2
 from spec.app import check_app, read_app
 from spec.problems import Diagnostics, Problem
@@ -38,6 +38,10 @@ class Project:
     def folder(self) -> Path:
         """Returns the base folder of relative paths."""
         return Path(self.model.folder)
+
+    @property
+    def local(self) -> LocalProject:
+        return LocalProject(self.spec, self.mounts, self.folder, self.model.findings.boundary)
 
     @property
     def named(self) -> bool:

@@ -56,6 +56,16 @@ class LocalMount:
 
 
 @dataclass(frozen=True)
+class LocalProject:
+    """Holds what the mounts of a whole project are resolved from."""
+
+    spec: control_pb2.AppSpec
+    mounts: Sequence[LocalMount]
+    folder: Path
+    boundary: Boundary
+
+
+@dataclass(frozen=True)
 class Deployed:
     """Gives access to an app's volumes in a cluster whose hosts tell project files from data."""
 

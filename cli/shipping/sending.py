@@ -9,14 +9,13 @@ from functools import partial
 from typing import TextIO
 
 from cli import image_archives
-from cli.compose.project import Project
 from cli.feature_level import require_level
 from cli.outside_files import report_outside_reads
 from cli.printing import humanize, output
 from cli.shipping import seed_messages
 from cli.shipping.app_files import AppFiles, Update
 from cli.shipping.importing import import_folder
-from cli.shipping.mounts import Deployed, ResolvedMounts, ShippingRefused, resolve_mounts
+from cli.shipping.mounts import Deployed, LocalProject, ResolvedMounts, ShippingRefused, resolve_mounts
 from cli.shipping.packing import PackedFiles
 from cli.shipping.seeding import Seed
 from connection.cluster import Cluster
@@ -67,20 +66,25 @@ class Shipment:
 
 
 def ship(
-    cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
+    cluster: Cluster,
+    operation: str,
+    project: LocalProject,
+    app: control_pb2.AppSpec,
+    stream: TextIO,
+    *,
+    plan_only: bool,
 ) -> Shipment:
     """Resolves the mounts in `app`, which has all or some of the project's services, and prints what each becomes.
 
     Uploads the files that the cluster lacks, unless `plan_only` is set. Raises CommandFailed.
     """
     files = AppFiles(cluster, operation, app.name, app.tenant)
-    boundary = project.model.findings.boundary
-    report_outside_reads(cluster, operation, boundary)
+    report_outside_reads(cluster, operation, project.boundary)
     if not any(mount.service in app.services for mount in project.mounts):
         return Shipment(files)
     require_level(cluster, operation, COMPOSE_LEVEL, "files beside the Compose file")
     with resolve(files, project, app) as resolved:
-        report_outside_reads(cluster, operation, boundary)
+        report_outside_reads(cluster, operation, project.boundary)
         request = shipped_pb2.CheckShippedRequest(digests=sorted(resolved.uploads))
         for volume, seed in sorted(resolved.seeds.items()):
             if seed.packed is not None and not seed.packed.tree.HasField("facts"):
@@ -101,7 +105,7 @@ def ship(
     return Shipment(files, [*resolved.seeds.values()])
 
 
-def resolve(files: AppFiles, project: Project, app: control_pb2.AppSpec) -> ResolvedMounts:
+def resolve(files: AppFiles, project: LocalProject, app: control_pb2.AppSpec) -> ResolvedMounts:
     """Resolves the mounts in `app`, and neither uploads nor prints anything. Raises CommandFailed."""
     reply = files.check()
     existing = {volume.name: volume.seeded for volume in reply.volumes}
@@ -113,9 +117,8 @@ def resolve(files: AppFiles, project: Project, app: control_pb2.AppSpec) -> Reso
     deployed = (
         Deployed(ask, {volume.name: volume.deployed for volume in reply.volumes}) if reply.protects_data else None
     )
-    boundary = project.model.findings.boundary
     try:
-        return resolve_mounts(app, project.mounts, project.folder, existing, boundary, deployed, project.spec)
+        return resolve_mounts(app, project.mounts, project.folder, existing, project.boundary, deployed, project.spec)
     except ShippingRefused as refusal:
         raise CommandFailed("", str(refusal)) from refusal
 

@@ -170,7 +170,7 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
         project = wave.project
         app = wave.request.app
         with named_failures(wave.region):
-            wave.shipment = ship(cluster, f"deploy {wave.app}", project, app, stream, plan_only=False)
+            wave.shipment = ship(cluster, f"deploy {wave.app}", project.local, app, stream, plan_only=False)
             single.prepare_images(options, cluster, project, wave.request, stream)
             fetch_plan = partial(single.plan_with_files, wave.shipment, project, wave.request)
             if may_stop(options):  # a new image may cause changes that the first plan did not include
