@@ -70,7 +70,7 @@ def run_locally(cluster: Cluster, folder: Path, *statements: str) -> None:
     app = {"name": "local", "services": {"db": POSTGRES | {"volumes": ["data:/var/lib/postgresql/data"]}}}
     cluster.deploy(json.dumps(app | {"volumes": {"data": {}}}))
     sql(cluster, "local", *statements, "vacuum freeze")
-    cluster.fairway("stop", "local/db")
+    cluster.fairway("scale", "local/db=0")
     cluster.fairway("volume", "export", "local/data", str(archive := cluster.folder / "pgdata.tar"))
     shutil.rmtree(folder / "pgdata", ignore_errors=True)
     (folder / "pgdata").mkdir()
