@@ -50,7 +50,7 @@ FEATURES = {
         host_conditions host_trouble moved_hosts silent_host unreachable_hosts address_change cut_off failover survival
         power_cut lost_tasks partial_views large_clusters life_of_a_cluster disk_guard disk_meter disk_full full_disk
         failing_disk garbage contracts/system daemon/environment chaos disorder promises bad_input smoke stalled
-        without_leader""",
+        without_leader state_disk""",
     ),
     "images": Feature(
         "building, loading, pulling and removing images",
