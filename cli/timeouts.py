@@ -1,4 +1,4 @@
-"""Makes --timeout cover all waits of one command."""
+"""Makes --timeout cover all waits of an operation on volumes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Timeout:
 def command_timeout(options: argparse.Namespace) -> Timeout:
     """Returns the command's one Timeout. Raises CommandFailed for a bad value, so call it before changing anything.
 
-    The default applies to each wait, since a command that restarts many services in turn may rightly take longer.
+    The default applies to each wait, since a copy and the stop of its tasks may rightly take longer together.
     """
     if not isinstance(options.timeout, Timeout):
         is_default = isinstance(options.timeout, DefaultValue)

@@ -31,7 +31,6 @@ from cli.progress.rollouts import FollowedRollout
 from cli.pulling import pull_for
 from cli.shipping.sending import Shipment, ship
 from cli.targets import release_number
-from cli.timeouts import command_timeout
 from connection.cluster import Cluster, require_levels
 from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from connection.transport.call_errors import refused_key
@@ -61,7 +60,7 @@ def deploy(options: argparse.Namespace) -> int:
         message = "it needs --regions; in one cluster, set `x-fairway: {on_failure: rollback}` in the file"
         raise CommandFailed("--rollback", message, EXIT_USAGE)
     options.detach = options.detach and not getattr(options, "wait", False)  # Compose has `up -d --wait`
-    timeout = command_timeout(options)
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
     project, request = read_request(options)
     name = request.app.name
@@ -96,7 +95,9 @@ def deploy(options: argparse.Namespace) -> int:
     rolls_back = request.app.roll_back_on_failure and not request.only_services
     services_prefix = f"{', '.join(request.only_services)} of " if request.only_services else ""
     with shipment.reporting_outcome(stream):
-        return follow_deploy(cluster, rollout, reply, timeout, stream, f"Deployed {services_prefix}{name}", rolls_back)
+        return follow_deploy(
+            cluster, rollout, reply, timeout_ms, stream, f"Deployed {services_prefix}{name}", rolls_back
+        )
 
 
 def require_loss_reporting(options: argparse.Namespace, cluster: Cluster) -> None:

@@ -11,10 +11,10 @@ import time
 from pathlib import Path
 
 from cli.connection import connect
+from cli.durations import option_duration_ms
 from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
-from cli.timeouts import command_timeout
 from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
@@ -27,7 +27,7 @@ _KINDS = {name: kind for kind, name in _KIND_NAMES.items()}
 
 def rotate_secret(options: argparse.Namespace) -> int:
     operation = f"rotate the secret {options.name}"
-    timeout = command_timeout(options)
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     request = control_pb2.CreateFileRequest(
         kind=_SECRET,
         name=options.name,
@@ -52,7 +52,7 @@ def rotate_secret(options: argparse.Namespace) -> int:
         tasks = control_pb2.ListTasksRequest(app=app, all=True)
         rollout = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
         display = Live(sys.stderr if options.output == "json" else sys.stdout)
-        if (code := rollout.follow(cluster, timeout, display, f"Updated {app}")) != EXIT_OK:
+        if (code := rollout.follow(cluster, timeout_ms, display, f"Updated {app}")) != EXIT_OK:
             return code
     return EXIT_OK
 

@@ -26,7 +26,6 @@ from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
 from cli.questions import agrees, has_terminal
 from cli.targets import deployed_app_here, full_name, list_services, resolve_all
-from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster, feature_level_of
 from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
@@ -39,10 +38,10 @@ STOP_SECONDS_MAX = 3600.0
 
 def restart(options: argparse.Namespace) -> int:
     """Restarts the targets one at a time. Naming an app restarts all its services except jobs."""
-    timeout = command_timeout(options)
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
     requests, stopped_services = _plan_restarts(cluster, options.targets)
-    restarter = _Restart(options, cluster, timeout, is_single=len(requests) == 1)
+    restarter = _Restart(options, cluster, timeout_ms, is_single=len(requests) == 1)
     try:
         code = start_services(options, cluster, by_app(stopped_services))
         while requests and code == EXIT_OK:
@@ -63,7 +62,7 @@ class _Restart:
 
     options: argparse.Namespace
     cluster: Cluster
-    timeout: Timeout
+    timeout_ms: int  # for each service
     is_single: bool
     edited: EditedFiles = field(default_factory=EditedFiles)  # finds deployed files that were since edited locally
     restarted: list[objects_pb2.Service] = field(default_factory=list)
@@ -102,7 +101,7 @@ class _Restart:
         if self.options.detach:
             return control_pb2.RestartReply(service=service, message=f"{message} in turn")
         interrupt_note = f"The restart continues; see: fairway ps {service.app}"
-        with waiting(cluster, operation, self.timeout, interrupt_note) as wait:
+        with waiting(cluster, operation, self.timeout_ms, interrupt_note) as wait:
             for app in wait.poll(lambda: fetch(cluster, "app", service.app).apps[0]):
                 if service.meta.name not in app.restart.waiting:
                     break
@@ -129,7 +128,7 @@ class _Restart:
             output.print_json(output.plain(reply.service))
         if self.options.detach:
             return EXIT_OK
-        return _follow(self.cluster, operation, reply, self.timeout, Live(sys.stderr if as_json else sys.stdout))
+        return _follow(self.cluster, operation, reply, self.timeout_ms, Live(sys.stderr if as_json else sys.stdout))
 
 
 def _plan_restarts(cluster: Cluster, targets: Sequence[str]) -> tuple[list[RestartRequest], list[objects_pb2.Service]]:
@@ -161,15 +160,15 @@ def _plan_restarts(cluster: Cluster, targets: Sequence[str]) -> tuple[list[Resta
     return requests, stopped_services
 
 
-def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout: Timeout, display: Live) -> int:
+def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, display: Live) -> int:
     service = reply.service
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     if not reply.task_name:
         names = frozenset({service.meta.name})
         rollout = FollowedRollout(operation, tasks, reply.revision, names, names)
-        return rollout.follow(cluster, timeout, display, f"Restarted {service.app}/{service.meta.name}")
+        return rollout.follow(cluster, timeout_ms, display, f"Restarted {service.app}/{service.meta.name}")
     started_s = time.monotonic()
-    with waiting(cluster, operation, timeout, f"The restart continues; see: fairway ps {service.app}") as wait:
+    with waiting(cluster, operation, timeout_ms, f"The restart continues; see: fairway ps {service.app}") as wait:
         for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
             if listing.revision < reply.revision:
                 continue

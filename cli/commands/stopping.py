@@ -7,11 +7,11 @@ import sys
 from collections.abc import Iterable, Sequence
 
 from cli.connection import connect
+from cli.durations import option_duration_ms
 from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
 from cli.targets import chosen_app, deployed_app_here, list_apps, one_service, resolve_all
-from cli.timeouts import command_timeout
 from connection.cluster import Cluster
 from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.control_pb2 import ListTasksRequest, ServicesRequest
@@ -75,7 +75,7 @@ def _change(
     options: argparse.Namespace, cluster: Cluster, verb: str, requests: Sequence[ServicesRequest]
 ) -> tuple[int, list[str]]:
     """Stops or starts services, one app at a time. Returns the exit code and the services' full names."""
-    command_timeout(options)  # validate it before changing anything
+    option_duration_ms("--timeout", options.timeout)  # validate it before changing anything
     names: list[str] = []
     for request in requests:
         control = cluster.ask(f"{verb} {request.app}", repeatable=True)
@@ -101,4 +101,4 @@ def follow_change(
     rollout = FollowedRollout(
         f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=is_stop
     )
-    return rollout.follow(cluster, command_timeout(options), Live(stream), done_verb)
+    return rollout.follow(cluster, option_duration_ms("--timeout", options.timeout), Live(stream), done_verb)

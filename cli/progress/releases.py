@@ -16,7 +16,6 @@ from cli.printing.releases import describe_running, rollback_notes
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout, ServicesFailed
 from cli.progress.waiting import Wait
-from cli.timeouts import Timeout
 from connection.cluster import Cluster
 from connection.failure import (
     EXIT_INTERRUPTED,
@@ -44,7 +43,7 @@ def follow_deploy(
     cluster: Cluster,
     rollout: FollowedRollout,
     reply: control_pb2.DeployAppReply,
-    timeout: Timeout,
+    timeout_ms: int,
     stream: TextIO,
     success_text: str,
     rolls_back: bool,
@@ -60,7 +59,7 @@ def follow_deploy(
     if rolls_back:  # a leader before 0.17.0 gives no verdict
         rollout = replace(rollout, confirm=lambda wait: _wait_for_verdict(wait, rollout, number))
     try:
-        code = rollout.follow(cluster, timeout, Live(stream), success_text)
+        code = rollout.follow(cluster, timeout_ms, Live(stream), success_text)
     except CommandFailed as failure:
         if rolls_back and failure.exit_code == EXIT_TIMED_OUT:
             message = f"{failure.message}\nThe cluster goes on, and rolls release {number} back if it fails."
@@ -88,7 +87,7 @@ def follow_deploy(
             and listing.app.release == number + 1
         )
         if was_rolled_back or (rolls_back and (listing.previous or this_release.rolled_back)):
-            return _roll_back(cluster, app, number, failure, timeout.ms, stream)  # the rollback gets the time anew
+            return _roll_back(cluster, app, number, failure, timeout_ms, stream)
         raise _with_versions(failure, listing, number) from None
     if code == EXIT_OK:
         for url in reply.urls:

@@ -23,7 +23,6 @@ from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.verdict import Verdict
 from cli.progress.waiting import Wait, waiting
-from cli.timeouts import Timeout
 from connection.cluster import Cluster
 from connection.failure import (
     EXIT_INTERRUPTED,
@@ -78,7 +77,7 @@ class FollowedRollout:
     verdict: Release = field(default_factory=Release)  # the leader's initial verdict; if empty, the client decides
     confirm: Callable[[Wait], None] = lambda _wait: None  # a final check before success is reported
 
-    def follow(self, cluster: Cluster, timeout: Timeout | int, live: Live, success_text: str) -> int:
+    def follow(self, cluster: Cluster, timeout_ms: int, live: Live, success_text: str) -> int:
         """Shows the progress and returns EXIT_OK, or EXIT_INTERRUPTED after Ctrl-C.
 
         Raises CommandFailed with a specific exit code if the rollout fails, is rolled back, pauses or times out, or if
@@ -89,7 +88,7 @@ class FollowedRollout:
         verdict = Verdict(cluster, app, self.verdict)
         detach_hint = f"The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
         try:
-            with waiting(cluster, self.operation, timeout, detach_hint, on_timeout=live.give_up) as wait:
+            with waiting(cluster, self.operation, timeout_ms, detach_hint, on_timeout=live.give_up) as wait:
                 wait.unfinished = f"it continues in the cluster: fairway ps {app}"
                 remark = self._wait(cluster, wait.deadline_s, live, verdict)
                 if not verdict.has_succeeded:

@@ -1,4 +1,4 @@
-"""--timeout covers all waits of a command together."""
+"""--timeout covers all waits of an operation on volumes, and counts for each of several services."""
 
 from __future__ import annotations
 
@@ -50,15 +50,8 @@ def deploy_two_apps(cluster, grace: str) -> None:
 
 
 @pytest.mark.parametrize("command", ["restart", "service stop"])
-def test_a_command_waits_for_several_services(make_cluster, command):
+def test_each_of_several_services_gets_the_whole_time(make_cluster, command):
     deploy_two_apps(cluster := make_cluster(hosts=1), "40s")
-    assert_times_out_after_a_minute(
-        cluster, lambda: cluster.fairway(*command.split(), "a/s", "b/s", "--timeout", "1m", ok=False)
-    )
-
-
-def test_the_default_counts_for_each_wait(make_cluster):
-    deploy_two_apps(cluster := make_cluster(hosts=1), "6m")
     began_s = cluster.simulation.now_s
-    cluster.fairway("service", "stop", "a/s", "b/s")
-    assert cluster.simulation.now_s > began_s + 720
+    cluster.fairway(*command.split(), "a/s", "b/s", "--timeout", "1m")
+    assert cluster.simulation.now_s > began_s + 80

@@ -32,7 +32,6 @@ from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from cli.shipping.sending import Shipment, ship
-from cli.timeouts import Timeout, command_timeout
 from connection.cluster import Cluster, feature_level_of
 from connection.failure import (
     EXIT_FAILED,
@@ -90,7 +89,7 @@ def plan(options: argparse.Namespace) -> int:
 
 
 def deploy(options: argparse.Namespace) -> int:
-    timeout = command_timeout(options)
+    timeout_ms = option_duration_ms("--timeout", options.timeout)
     settle_ms = option_duration_ms("--settle", options.settle, 0) if options.settle else None
     stream = sys.stderr if options.output == "json" else sys.stdout
     home = connect(options)
@@ -102,7 +101,7 @@ def deploy(options: argparse.Namespace) -> int:
         for wave in waves:
             try:
                 with named_failures(wave.region):
-                    _deploy(options, wave, timeout, settle_ms, stream)
+                    _deploy(options, wave, timeout_ms, settle_ms, stream)
             except CommandFailed as error:
                 failure = error
                 wave.problem = error.message
@@ -110,7 +109,7 @@ def deploy(options: argparse.Namespace) -> int:
                 break
         if failure is not None and options.rollback and failure.exit_code not in _NO_ROLLBACK_EXIT_CODES:
             print(f"Rolling back: {failure}", file=stream)
-            failure.exit_code = _roll_back(waves, failure.exit_code, timeout.ms, stream)
+            failure.exit_code = _roll_back(waves, failure.exit_code, timeout_ms, stream)
     if options.output == "json":
         output.print_json([_to_json(wave) for wave in waves])
     else:
@@ -178,7 +177,7 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
     warn_of_differences([(wave.region, wave.cluster, wave.request.app) for wave in waves])
 
 
-def _deploy(options: argparse.Namespace, wave: Wave, timeout: Timeout, settle_ms: int | None, stream: TextIO) -> None:
+def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms: int | None, stream: TextIO) -> None:
     operation = f"deploy {wave.app}"
     assert wave.shipment is not None
     try:
@@ -206,7 +205,7 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout: Timeout, settle_ms
     success_message = f"Deployed {wave.app} in {wave.region}"
     rolls_back = wave.request.app.roll_back_on_failure
     with wave.shipment.reporting_outcome(stream):
-        exit_code = follow_deploy(wave.cluster, rollout, reply, timeout, stream, success_message, rolls_back)
+        exit_code = follow_deploy(wave.cluster, rollout, reply, timeout_ms, stream, success_message, rolls_back)
     if exit_code != EXIT_OK:
         raise CommandFailed(operation, "interrupted; later regions were not started", EXIT_INTERRUPTED)
     wave.state = "deployed"
