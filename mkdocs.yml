@@ -55,6 +55,7 @@ nav:
       - guides/databases.md
       - guides/migrate.md
       - guides/troubleshooting.md
+      - reference/known-issues.md
   - Reference:
       - Command line:
           - reference/commands.md
