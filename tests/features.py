@@ -105,7 +105,8 @@ FEATURES = {
     ),
     "volumes": Feature(
         "volumes, their copies and failover, and replicated databases",
-        "volume trash project_folder ^storage/ csi stateful primary data_changes unused_data contracts/disks",
+        """volume trash project_folder simulated/timeouts ^storage/ csi stateful primary data_changes unused_data
+        contracts/disks""",
     ),
     "web": Feature("the web page and the HTTP API", "web/ web_page oidc/web ^gateway/"),
 }

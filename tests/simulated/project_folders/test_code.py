@@ -7,7 +7,7 @@ import re
 import shlex
 
 import pytest
-import yaml
+from ruamel.yaml import YAML
 
 from tests.simulated.lifecycle.app import service
 from tests.simulated.project_folders.copies import BYTECODE, Copy, sqlite_file, write
@@ -58,7 +58,7 @@ def test_the_printed_line_makes_a_folder_follow(laptop):
     said = laptop.write({"conf/app.ini": "two", "conf/lookup.db": sqlite_file("two")}).deploy().stderr
     assert laptop.seen("/conf")["app.ini"] == b"one"
     done = laptop.compose(
-        "./conf:/conf", **yaml.safe_load(re.search(r"`(x-fairway: .*?)` in service web", said)[1])
+        "./conf:/conf", **YAML(typ="safe").load(re.search(r"`(x-fairway: .*?)` in service web", said)[1])
     ).deploy()
     assert laptop.seen("/conf") == {"app.ini": b"two", "lookup.db": sqlite_file("two"), "generated": b"x"}
     laptop.undo(done)

@@ -36,7 +36,8 @@ def leaves(message: Descriptor, before: str = "") -> Iterator[str]:
         inner = field.message_type
         if inner is not None and inner.GetOptions().map_entry:
             inner = inner.fields_by_name["value"].message_type
-        yield from leaves(inner, f"{before}{field.name}.") if inner is not None else [before + field.name]
+        is_leaf = inner is None or inner is message  # a backup policy lists further ones
+        yield from [before + field.name] if is_leaf else leaves(inner, f"{before}{field.name}.")
 
 
 def targets(table: Table, before: str) -> Iterator[str]:
