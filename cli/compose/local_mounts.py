@@ -14,7 +14,8 @@ from typing import Any
 from cli.compose.consistency import UNMOUNTED
 from cli.compose.model import Model
 from cli.compose.tree import format_key_path
-from cli.shipping.mounts import Choice, LocalMount, unmounted_volumes
+from cli.shipping.modes import Choice, LocalMount
+from cli.shipping.mounts import unmounted_volumes
 from cli.shipping.names import volume_name
 from proto import control_pb2, objects_pb2
 from spec.kinds import Choice as Word

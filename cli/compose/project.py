@@ -16,7 +16,8 @@ from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
 from cli.compose.routes.importing import with_routes
 from cli.compose.tree import all_nodes, format_key_path, nearest
-from cli.shipping.mounts import LocalMount, LocalProject
+from cli.shipping.modes import LocalMount
+from cli.shipping.mounts import LocalProject
 from proto import control_pb2
 from spec.app import check_app, read_app
 from spec.problems import Diagnostics, Problem

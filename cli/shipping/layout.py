@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath, PurePosixPath
 
@@ -24,7 +24,8 @@ class View:
 
 
 def layout_of(views: Sequence[View]) -> FolderLayout:
-    covered = [(view, _covered_in(view, views)) for view in views]
+    parts = {(view.service, PurePosixPath(view.target)): view.part for view in views}
+    covered = [(view, _covered_in(view, parts)) for view in views]
     mount_points = {path for _, paths in covered for path in paths}
 
     def is_seen(path: bytes) -> bool:
@@ -44,10 +45,9 @@ def as_bytes(path: PurePath) -> bytes:
     return os.fsencode(path.as_posix())
 
 
-def _covered_in(view: View, views: Iterable[View]) -> set[bytes]:
-    """Returns the paths of the folder at which this mount shows something else."""
+def _covered_in(view: View, parts: Mapping[tuple[str, PurePosixPath], bytes]) -> set[bytes]:
+    """Returns the paths at which this mount shows something else. `parts` has all views, by service and target."""
     own_target = PurePosixPath(view.target)
-    parts_by_target = {PurePosixPath(other.target): other.part for other in views if other.service == view.service}
     targets = {PurePosixPath(mount.target) for mount in view.container.mounts}
     targets |= {PurePosixPath(file.target) for file in view.container.files if file.target}
     targets |= {own_target.joinpath(*path.parts) for path in view.added_mounts}
@@ -56,4 +56,4 @@ def _covered_in(view: View, views: Iterable[View]) -> set[bytes]:
         for target in targets
         if own_target in target.parents and ".." not in target.parts
     }
-    return {path for target, path in paths.items() if parts_by_target.get(target) != path}
+    return {path for target, path in paths.items() if parts.get((view.service, target)) != path}

@@ -6,20 +6,16 @@ as its content.
 
 from __future__ import annotations
 
-import enum
-import os
-import stat
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from cli.boundary import Boundary
 from cli.printing import humanize
 from cli.shipping import seed_messages
-from cli.shipping.layout import View, as_bytes, layout_of
-from cli.shipping.names import volume_name
+from cli.shipping.layout import layout_of
+from cli.shipping.modes import Choice, LocalMount, MountModes, PathState
 from cli.shipping.owners import owner_for, owner_of_empty
 from cli.shipping.packing import PackedFiles, TooLarge, pack, pack_empty_file, pack_empty_folder
 from cli.shipping.scanning import CannotPack, NotReadable
@@ -31,28 +27,6 @@ from spec.formatting import names_text
 
 MOUNTS_SHOWN = 3
 SERVICES_SHOWN = 4
-_DATABASE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb")
-
-
-class Choice(enum.Enum):
-    """Lists the values of `x-fairway: {mounts: {TARGET: VALUE}}`."""
-
-    SHIP = "ship"  # copied with the deploy to every host that runs the service
-    SEED = "seed"  # a volume initialised with the files; deploys update those that the app has not changed
-    DATA = "data"  # a volume that begins empty
-
-
-@dataclass(frozen=True)
-class LocalMount:
-    """Describes a mount whose source is a path on the deploying machine."""
-
-    service: str
-    index: int  # position in the container's mounts
-    path: Path  # absolute
-    written: str  # the path as written in the Compose file, such as "./conf"
-    read_only: bool = False
-    choice: Choice | None = None  # if None, it is chosen from what exists at the path
-    key: str = ""  # "compose.yaml:7: services.web.volumes[0]", for messages
 
 
 @dataclass(frozen=True)
@@ -95,14 +69,6 @@ class ShippingRefused(Exception):
     """Reports the mounts that cannot be resolved, one per line."""
 
 
-class _PathState(enum.Enum):
-    MISSING = "missing"
-    EMPTY_FOLDER = "empty"
-    FOLDER = "folder"
-    EMPTY_FILE = "an empty file"
-    FILE = "file"
-
-
 def resolve_mounts(
     app: control_pb2.AppSpec,
     mounts: Sequence[LocalMount],
@@ -133,8 +99,8 @@ def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
 
 
 _NOT_SENT_NOTES = {
-    _PathState.MISSING: " (there is no such folder here)",
-    _PathState.FOLDER: " (what is in it here stays here); `fairway cp` copies files in and out",
+    PathState.MISSING: " (there is no such folder here)",
+    PathState.FOLDER: " (what is in it here stays here); `fairway cp` copies files in and out",
 }
 
 
@@ -149,29 +115,20 @@ class _MountResolver:
         boundary: Boundary,
         deployed: Deployed | None,
     ) -> None:
-        self._specs = {mount.service: deepcopy(whole_app.services[mount.service]) for mount in mounts}  # unresolved
+        self._modes = MountModes(whole_app, mounts, project, existing_volumes)
         self._deployed = deployed
         self._seeder = Seeder(project, deployed.ask) if deployed is not None else None
         self._boundary = boundary
         self._app = app
-        self._project = project
         self._existing_volumes = existing_volumes
         self._mounts = mounts
         self._backup_only_volumes = unmounted_volumes(app)  # declared only to schedule backups of a path's volume
         self._defined_volumes = {*app.volumes} - {*self._backup_only_volumes}  # names that the file itself defines
-        self._by_path: dict[Path, list[LocalMount]] = defaultdict(list)
-        for mount in mounts:
-            self._by_path[mount.path].append(mount)
-        self._path_states = {path: _path_state(path) for path in self._by_path}
-        self._nested_mounts: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_nested`
         self._packed_by_path: dict[Path, PackedFiles] = {}
         self._missing_files: dict[str, list[str]] = {}  # missing file -> services that mount it
-        self._choices: dict[int, Choice] = {}  # by the id of a LocalMount
         self._result = ResolvedMounts()
 
     def resolve(self) -> ResolvedMounts:
-        self._choices = {id(mount): self._choose(mount) for mount in self._mounts}
-        self._nested_mounts = self._find_nested()
         problems = []
         services = defaultdict[str, list[str]](list)  # grouped by the description of their mount
         for local_mount in (mount for mount in self._mounts if mount.service in self._app.services):
@@ -200,25 +157,6 @@ class _MountResolver:
             raise ShippingRefused("\n".join(dict.fromkeys(problems)))
         return self._result
 
-    def _find_nested(self) -> dict[Path, dict[Path, LocalMount]]:
-        """Returns, for each mounted folder, the paths within it that have volumes of their own."""
-        nested_mounts = defaultdict[Path, dict[Path, LocalMount]](dict)
-        for mount in self._mounts:
-            if self._choices[id(mount)] is not Choice.SHIP and self._containing_mount(mount) is None:
-                for outer in filter(self._by_path.__contains__, mount.path.parents):
-                    nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
-        return nested_mounts
-
-    def _containing_mount(self, local_mount: LocalMount) -> LocalMount | None:
-        """Returns the mount of a parent folder whose volume contains this path, if any."""
-        parent_mount = self._parent_mount(local_mount) if local_mount.choice is None else None
-        needs_own_volume = self._volume_name(local_mount) in self._existing_volumes or self._is_file(local_mount)
-        return (
-            parent_mount
-            if parent_mount is not None and not needs_own_volume and self._choices[id(parent_mount)] is not Choice.SHIP
-            else None
-        )
-
     def _mount_nested(self, outer: LocalMount, mount: objects_pb2.Mount) -> Iterator[str]:
         """Mounts the volumes of nested paths inside an outer mount, and yields a description of each.
 
@@ -227,56 +165,25 @@ class _MountResolver:
         mounts = self._app.services[outer.service].container.mounts
         existing_targets = [PurePosixPath(other.target) for other in mounts]
         if outer.choice is None:
-            for path, inner in sorted(self._nested_mounts.get(outer.path, {}).items()):
+            for path, inner in sorted(self._modes.nested.get(outer.path, {}).items()):
                 target = (outer_target := PurePosixPath(mount.target)).joinpath(*path.parts)
                 is_hidden = any(
                     target.is_relative_to(other) and outer_target in other.parents for other in existing_targets
                 )
-                if not is_hidden and (inner.path.exists() or not self._is_file(inner)):
+                if not is_hidden and (inner.path.exists() or not self._modes.is_file(inner)):
                     nested_mount = mounts.add(
                         kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only
                     )
                     self._use_volume(inner, nested_mount)
                     yield f"; {path.as_posix()} is volume {nested_mount.source}"
 
-    def _mount_points(self, outer: LocalMount) -> list[Path]:
-        return [path for path, inner in self._nested_mounts.get(outer.path, {}).items() if not self._is_file(inner)]
-
-    def _choose(self, mount: LocalMount) -> Choice:
-        state = self._path_states[mount.path]
-        if mount.choice is not None:
-            return mount.choice
-        same_path_mounts = self._by_path[mount.path]
-        if explicit_choices := {other.choice for other in same_path_mounts if other.choice is not None}:
-            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit_choices)
-        writable = not all(other.read_only for other in same_path_mounts)
-        was_seeded = self._existing_volumes.get(self._volume_name(mount))
-        if self._is_file(mount) and was_seeded:
-            return Choice.SEED
-        if was_seeded is False:
-            return Choice.DATA
-        if state in (_PathState.MISSING, _PathState.EMPTY_FOLDER, _PathState.EMPTY_FILE):
-            # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
-            return Choice.DATA if writable or was_seeded or self._parent_mount(mount) else Choice.SHIP
-        if state is _PathState.FOLDER and (writable or self._parent_mount(mount)):
-            return Choice.SEED
-        return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
-
-    def _parent_mount(self, mount: LocalMount) -> LocalMount | None:
-        """Returns a writable mount of a parent folder, whose writes must be visible through this mount."""
-        for path in mount.path.parents:
-            for other in self._by_path.get(path, ()):
-                if not other.read_only and other.choice in (None, Choice.SEED, Choice.DATA):
-                    return other
-        return None
-
     def _apply(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
         """Resolves one mount and returns its description."""
         mount.CopyFrom(objects_pb2.Mount(target=mount.target, read_only=mount.read_only))  # drop bind-only fields
-        if self._choices[id(local_mount)] is Choice.SHIP:
+        if self._modes.choice_of(local_mount) is Choice.SHIP:
             return self._ship(local_mount, mount)
         mount.kind = objects_pb2.Mount.KIND_VOLUME
-        if (parent_mount := self._containing_mount(local_mount)) is not None:
+        if (parent_mount := self._modes.containing_mount(local_mount)) is not None:
             self._use_volume(parent_mount, mount)
             mount.subpath = local_mount.path.relative_to(parent_mount.path).as_posix()
             mount.make_subpath = True
@@ -285,15 +192,15 @@ class _MountResolver:
         if (seed := self._result.seeds.get(mount.source)) is not None:
             is_new = seed.record is None and not local_mount.read_only and seed.imported is None and not seed.problems
             return seed_messages.description(seed) + "; with :ro it goes to every host" * is_new
-        if self._is_file(local_mount):
+        if self._modes.is_file(local_mount):
             return f"data, a file in volume {mount.source}"
         self._warn_missing(local_mount, mount)
-        return f"data, in volume {mount.source}{_NOT_SENT_NOTES.get(self._path_states[local_mount.path], '')}"
+        return f"data, in volume {mount.source}{_NOT_SENT_NOTES.get(self._modes.states[local_mount.path], '')}"
 
     def _warn_missing(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> None:
         """Records a warning if the path is missing and its name looks like a file's."""
         if (
-            self._path_states[local_mount.path] is _PathState.MISSING
+            self._modes.states[local_mount.path] is PathState.MISSING
             and _looks_like_file(local_mount.written)
             and _looks_like_file(mount.target)
         ):
@@ -302,7 +209,7 @@ class _MountResolver:
     def _use_volume(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> None:
         """Points `mount` at the path's volume, with the files that it starts with and follows."""
         mount.source = self._declare_volume(local_mount)
-        is_file = self._is_file(local_mount)
+        is_file = self._modes.is_file(local_mount)
         if (seed := self._seed(local_mount, mount.source)) is not None:
             self._app.volumes[mount.source].seeded = True
             files, owner = seed.shipped, seed.owner
@@ -310,7 +217,7 @@ class _MountResolver:
             empty = (
                 pack_empty_file(local_mount.path.name)
                 if is_file
-                else pack_empty_folder(self._mount_points(local_mount))
+                else pack_empty_folder(self._modes.mount_points(local_mount))
             )
             files, owner = self._upload(empty).shipped(""), owner_of_empty(local_mount.path)
         else:
@@ -321,7 +228,7 @@ class _MountResolver:
             mount.shipped.CopyFrom(files)
             mount.shipped.source = local_mount.written
         if files is not None and self._deployed is not None:
-            containers = [view.container for view in self._views(local_mount)]
+            containers = (view.container for view in self._modes.views[local_mount.path])
             if (owner := owner_for(containers, self._deployed.files.get(mount.source, ()), owner)) is not None:
                 mount.shipped.owner.CopyFrom(owner)
 
@@ -329,11 +236,11 @@ class _MountResolver:
         """Plans the files of a volume that follows the path. Returns None for any other volume."""
         if volume in self._result.seeds:
             return self._result.seeds[volume]
-        choices = {mount.choice for mount in self._by_path[local_mount.path]}
-        has_files = self._path_states[local_mount.path] in (_PathState.FOLDER, _PathState.FILE)
+        choices = {mount.choice for mount in self._modes.by_path[local_mount.path]}
+        has_files = self._modes.states[local_mount.path] in (PathState.FOLDER, PathState.FILE)
         if self._seeder is not None and self._existing_volumes.get(volume) and not has_files and choices == {None}:
             seed = self._seeder.plan_without_files(self._seeded_folder(local_mount, volume))
-        elif self._choices[id(local_mount)] is not Choice.SEED:
+        elif self._modes.choice_of(local_mount) is not Choice.SEED:
             return None
         elif self._seeder is not None:
             self._boundary.check(local_mount.path, local_mount.key)
@@ -346,37 +253,17 @@ class _MountResolver:
         return self._result.seeds.setdefault(volume, seed)
 
     def _seeded_folder(self, local_mount: LocalMount, volume: str) -> SeededFolder:
-        views = self._views(local_mount)
+        views = self._modes.views[local_mount.path]
         return SeededFolder(
             volume,
             local_mount.path,
             local_mount.written,
             views,
-            [self._specs[service] for service in sorted({view.service for view in views})],
-            any(mount.choice is Choice.SEED for mount in self._by_path[local_mount.path]),
-            self._mount_points(local_mount),
+            [self._modes.specs[service] for service in sorted({view.service for view in views})],
+            any(mount.choice is Choice.SEED for mount in self._modes.by_path[local_mount.path]),
+            self._modes.mount_points(local_mount),
             self._deployed.files.get(volume, ()) if self._deployed is not None else (),
         )
-
-    def _views(self, local_mount: LocalMount) -> list[View]:
-        """Returns the mounts that show this path or a part of it."""
-        path = local_mount.path
-        inner = (
-            mount
-            for mount in self._mounts
-            if path in mount.path.parents and self._choices[id(mount)] is not Choice.SHIP
-        )
-        parts = (mount for mount in inner if (outer := self._containing_mount(mount)) and outer.path == path)
-        return [
-            View(
-                mount.service,
-                container := self._specs[mount.service].container,
-                container.mounts[mount.index].target,
-                as_bytes(mount.path.relative_to(path)) if mount.path != path else b"",
-                [*self._nested_mounts.get(mount.path, ())] if mount.choice is None else (),
-            )
-            for mount in (*self._by_path[path], *parts)
-        ]
 
     def _upload(self, packed_files: PackedFiles) -> PackedFiles:
         if packed_files not in self._result.packed:
@@ -385,8 +272,10 @@ class _MountResolver:
         return packed_files
 
     def _ship(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
-        is_missing = self._path_states[local_mount.path] is _PathState.MISSING and local_mount.choice is None
-        packed_files = pack_empty_folder(self._mount_points(local_mount)) if is_missing else self._pack(local_mount)
+        is_missing = self._modes.states[local_mount.path] is PathState.MISSING and local_mount.choice is None
+        packed_files = (
+            pack_empty_folder(self._modes.mount_points(local_mount)) if is_missing else self._pack(local_mount)
+        )
         mount.kind = objects_pb2.Mount.KIND_SHIPPED
         mount.source = ""
         mount.shipped.CopyFrom(self._upload(packed_files).shipped(local_mount.written))
@@ -403,33 +292,20 @@ class _MountResolver:
             self._packed_by_path[local_mount.path] = pack(
                 local_mount.path,
                 local_mount.written,
-                mount_points=self._mount_points(local_mount),
-                hidden={*layout_of(self._views(local_mount)).hidden},
+                mount_points=self._modes.mount_points(local_mount),
+                hidden={*layout_of(self._modes.views[local_mount.path]).hidden},
             )
             self._result.packed.append(self._packed_by_path[local_mount.path])
         return self._packed_by_path[local_mount.path]
 
-    def _is_file(self, local_mount: LocalMount) -> bool:
-        """Returns whether the path is a file, or is missing now but was a file in an earlier deploy."""
-        state = self._path_states[local_mount.path]
-        if state is _PathState.MISSING:
-            return (
-                volume_name(local_mount.path, local_mount.written, self._project, file=True) in self._existing_volumes
-            )
-        return state in (_PathState.FILE, _PathState.EMPTY_FILE)
-
     def _declare_volume(self, local_mount: LocalMount) -> str:
-        name = self._volume_name(local_mount)
+        name = self._modes.volume_name(local_mount)
         if name in self._defined_volumes:
             raise CannotPack(
                 f"the volume of {local_mount.written} would be called {name}, as another one in the file is"
             )
         self._app.volumes[name].SetInParent()
         return name
-
-    def _volume_name(self, local_mount: LocalMount) -> str:
-        """Returns the name of the volume that replaces the path."""
-        return volume_name(local_mount.path, local_mount.written, self._project, file=self._is_file(local_mount))
 
     def _limit_errors(self) -> Iterator[str]:
         uploads = self._result.uploads.values()
@@ -471,20 +347,6 @@ def _refusal(local_mount: LocalMount, error: Exception) -> str:
 def _looks_like_file(path: str) -> bool:
     """Returns whether the name looks like a file's, such as nginx.conf or Caddyfile."""
     return bool(Path(path).suffix) or path.endswith("file")
-
-
-def _path_state(path: Path) -> _PathState:
-    try:
-        info = path.stat()
-    except OSError:
-        return _PathState.MISSING
-    if not stat.S_ISDIR(info.st_mode):
-        return _PathState.EMPTY_FILE if stat.S_ISREG(info.st_mode) and not info.st_size else _PathState.FILE
-    try:
-        with os.scandir(path) as entries:
-            return _PathState.FOLDER if any(True for _ in entries) else _PathState.EMPTY_FOLDER
-    except OSError:
-        return _PathState.FOLDER  # packing reports that it is unreadable
 
 
 def _size_text(packed_files: PackedFiles) -> str:

@@ -1,0 +1,158 @@
+"""Chooses what each mount of a local path becomes, and which mounts share a volume."""
+
+from __future__ import annotations
+
+import enum
+import os
+import stat
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from cli.shipping.layout import View, as_bytes
+from cli.shipping.names import volume_name
+from proto.control_pb2 import AppSpec
+
+_DATABASE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".duckdb", ".rdb")
+
+
+class Choice(enum.Enum):
+    """Lists the values of `x-fairway: {mounts: {TARGET: VALUE}}`."""
+
+    SHIP = "ship"  # copied with the deploy to every host that runs the service
+    SEED = "seed"  # a volume initialised with the files; later deploys update it
+    DATA = "data"  # a volume that begins empty
+
+
+@dataclass(frozen=True)
+class LocalMount:
+    """Describes a mount whose source is a path on the deploying machine."""
+
+    service: str
+    index: int  # position in the container's mounts
+    path: Path  # absolute
+    written: str  # the path as written in the Compose file, such as "./conf"
+    read_only: bool = False
+    choice: Choice | None = None  # if None, it is chosen from what exists at the path
+    key: str = ""  # "compose.yaml:7: services.web.volumes[0]", for messages
+
+
+class PathState(enum.Enum):
+    MISSING = "missing"
+    EMPTY_FOLDER = "empty"
+    FOLDER = "folder"
+    EMPTY_FILE = "an empty file"
+    FILE = "file"
+
+
+class MountModes:
+    """Answers for all local mounts of a project, from what is at their paths and which volumes the app has."""
+
+    def __init__(
+        self, app: AppSpec, mounts: Sequence[LocalMount], project: Path, existing_volumes: Mapping[str, bool]
+    ) -> None:
+        self._mounts = mounts
+        self._project = project
+        self._existing_volumes = existing_volumes
+        self.specs = {name: deepcopy(app.services[name]) for name in {mount.service for mount in mounts}}  # unresolved
+        self.by_path = defaultdict[Path, list[LocalMount]](list)
+        for mount in mounts:
+            self.by_path[mount.path].append(mount)
+        self.states = {path: _path_state(path) for path in self.by_path}
+        self._choices = {mount: self._choose(mount) for mount in mounts}
+        self.nested = self._find_nested()
+        self.views = self._find_views()
+
+    def choice_of(self, mount: LocalMount) -> Choice:
+        return self._choices[mount]
+
+    def _find_views(self) -> dict[Path, list[View]]:
+        """Returns, for each path, the mounts that show it or a part of it."""
+        views = defaultdict[Path, list[View]](list)
+        for mount in self._mounts:
+            container = self.specs[mount.service].container
+            added_mounts = [*self.nested.get(mount.path, ())] if mount.choice is None else ()
+            view = View(mount.service, container, container.mounts[mount.index].target, b"", added_mounts)
+            views[mount.path].append(view)
+            if self.choice_of(mount) is not Choice.SHIP and (outer := self.containing_mount(mount)) is not None:
+                views[outer.path].append(replace(view, part=as_bytes(mount.path.relative_to(outer.path))))
+        return views
+
+    def _find_nested(self) -> dict[Path, dict[Path, LocalMount]]:
+        """Returns, for each mounted folder, the paths within it that have volumes of their own."""
+        nested_mounts = defaultdict[Path, dict[Path, LocalMount]](dict)
+        for mount in self._mounts:
+            if self.choice_of(mount) is not Choice.SHIP and self.containing_mount(mount) is None:
+                for outer in filter(self.by_path.__contains__, mount.path.parents):
+                    nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
+        return nested_mounts
+
+    def containing_mount(self, local_mount: LocalMount) -> LocalMount | None:
+        """Returns the mount of a parent folder whose volume contains this path, if any."""
+        parent_mount = self._parent_mount(local_mount) if local_mount.choice is None else None
+        needs_own_volume = self.volume_name(local_mount) in self._existing_volumes or self.is_file(local_mount)
+        return (
+            parent_mount
+            if parent_mount is not None and not needs_own_volume and self.choice_of(parent_mount) is not Choice.SHIP
+            else None
+        )
+
+    def mount_points(self, outer: LocalMount) -> list[Path]:
+        return [path for path, inner in self.nested.get(outer.path, {}).items() if not self.is_file(inner)]
+
+    def _choose(self, mount: LocalMount) -> Choice:
+        state = self.states[mount.path]
+        if mount.choice is not None:
+            return mount.choice
+        same_path_mounts = self.by_path[mount.path]
+        if explicit_choices := {other.choice for other in same_path_mounts if other.choice is not None}:
+            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit_choices)
+        writable = not all(other.read_only for other in same_path_mounts)
+        was_seeded = self._existing_volumes.get(self.volume_name(mount))
+        if self.is_file(mount) and was_seeded:
+            return Choice.SEED
+        if was_seeded is False:
+            return Choice.DATA
+        if state in (PathState.MISSING, PathState.EMPTY_FOLDER, PathState.EMPTY_FILE):
+            # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
+            return Choice.DATA if writable or was_seeded or self._parent_mount(mount) else Choice.SHIP
+        if state is PathState.FOLDER and (writable or self._parent_mount(mount)):
+            return Choice.SEED
+        return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
+
+    def _parent_mount(self, mount: LocalMount) -> LocalMount | None:
+        """Returns a writable mount of a parent folder, whose writes must be visible through this mount."""
+        for path in mount.path.parents:
+            for other in self.by_path.get(path, ()):
+                if not other.read_only and other.choice in (None, Choice.SEED, Choice.DATA):
+                    return other
+        return None
+
+    def is_file(self, local_mount: LocalMount) -> bool:
+        """Returns whether the path is a file, or is missing now but was a file in an earlier deploy."""
+        state = self.states[local_mount.path]
+        if state is PathState.MISSING:
+            return (
+                volume_name(local_mount.path, local_mount.written, self._project, file=True) in self._existing_volumes
+            )
+        return state in (PathState.FILE, PathState.EMPTY_FILE)
+
+    def volume_name(self, local_mount: LocalMount) -> str:
+        """Returns the name of the volume that replaces the path."""
+        return volume_name(local_mount.path, local_mount.written, self._project, file=self.is_file(local_mount))
+
+
+def _path_state(path: Path) -> PathState:
+    try:
+        info = path.stat()
+    except OSError:
+        return PathState.MISSING
+    if not stat.S_ISDIR(info.st_mode):
+        return PathState.EMPTY_FILE if stat.S_ISREG(info.st_mode) and not info.st_size else PathState.FILE
+    try:
+        with os.scandir(path) as entries:
+            return PathState.FOLDER if any(True for _ in entries) else PathState.EMPTY_FOLDER
+    except OSError:
+        return PathState.FOLDER  # packing reports that it is unreadable
