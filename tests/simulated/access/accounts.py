@@ -23,6 +23,7 @@ from proto import objects_pb2 as objects
 from proto.accounts_pb2 import Account, Grant, Role
 from proto.control_pb2_grpc import ControlStub
 from proto.formats.keys import load_private_key
+from proto.process import clock
 from proto.rules.addresses import API_NAME
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host
@@ -36,14 +37,19 @@ def grant(role: str, tenant: str = "", app: str = "", uses: tuple[str, ...] = ()
 
 def put(cluster: Cluster, stored: Message) -> None:
     """Commits an object as the leader itself."""
-    writer = cluster.wait_leader().daemon.parts.voter.leading().writer
+    leader = cluster.wait_leader()
+    writer = leader.daemon.parts.voter.leading().writer
 
     def plan(draft: Draft) -> None:
         before, after = draft.store.get(type(stored), stored.meta.id), deepcopy(stored)
         after.meta.version = before.meta.version if before is not None else 0
         draft.update(after)
 
-    cluster.call(writer.commit, plan)
+    async def commit() -> None:
+        clock.use(leader.clock)  # a commit also plans the leader's own changes that wait behind it
+        await writer.commit(plan)
+
+    cluster.simulation.call(commit)
 
 
 def add_tenant(cluster: Cluster, name: str, **fields: Any) -> None:
