@@ -146,8 +146,9 @@ def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:
 
 @cache
 def _has_values(message: Descriptor) -> bool:
-    return any(
-        field.full_name in VALUES | COMMANDS | PATHS
-        or (field.message_type is not None and _has_values(field.message_type))
-        for field in message.fields
-    )
+    reachable, pending = {message}, [message]  # some types contain themselves
+    while pending:
+        inner_types = {field.message_type for field in pending.pop().fields if field.message_type is not None}
+        pending += inner_types - reachable
+        reachable |= inner_types
+    return any(field.full_name in VALUES | COMMANDS | PATHS for each in reachable for field in each.fields)
