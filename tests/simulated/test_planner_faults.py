@@ -55,7 +55,7 @@ CASES = {
     ),
     "schedules of backups": Case(
         "backup schedules",
-        "daemon.operations.backup.data.plan._next_due_unix_ms",
+        "daemon.operations.backup.data.plan._plan_schedule",
         volume={"x-fairway": {"backup": {"to": "offsite", "schedule": "0 3 1 1 *"}}},
         subject="odd/data",
     ),

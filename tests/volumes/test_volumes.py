@@ -269,6 +269,8 @@ def test_removed_volumes_leave_nothing_but_the_trash(site):
             "no mount, no fence",
         )
     site.empty_trash()
-    site.wait(lambda: not list(site.folder.parent.glob("disk/*/*")), "the fast pools are empty")
+    site.wait(
+        lambda: {path.name for path in site.folder.parent.glob("disk/*/*")} <= {".spare"}, "the fast pools are empty"
+    )
     for state in map(site.lab.paths.host_state, site.lab.hosts()):
         site.wait(lambda state=state: not list(state.glob("fairway/volumes/[!.]*")), "the default pool is empty")

@@ -68,7 +68,8 @@ class CatchUp:
                 await self._rescue(use, stop)
             else:
                 raise Displaced(
-                    f"its tasks have written to a disk that is no longer mounted at {self.folder}; mount it there again"
+                    f"its data are missing: what its tasks have written to is no longer at {self.folder}; mount that "
+                    "disk there again, or move the folder back"
                 )
 
     async def follow_marker(self, is_new: bool, stop: Callable[[], Awaitable[None]]) -> None:

@@ -93,7 +93,8 @@ def with_recipe(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> Data:
 
     def with_commands(hooks: BackupHooks, *_: object) -> BackupHooks:
         load = ["sh", "-c", "cat > /data/rows ; sleep 5"]
-        return BackupHooks(recipe=hooks.recipe, dump={"command": ["echo", "rows"]}, load={"command": load})
+        dump, ready = {"command": ["echo", "rows"]}, {"command": ["true"]}
+        return BackupHooks(recipe=hooks.recipe, dump=dump, load={"command": load}, ready=ready)
 
     monkeypatch.setattr(jobs, "with_commands", with_commands)
     add_target(one), one.load_image()
