@@ -199,3 +199,27 @@ def test_a_disk_over_the_state_loses_no_commit_and_is_missed_at_boot(shop: Shop)
     site.shell(mount)
     shop.commit_more()
     assert not shop.ledger.lost()
+
+
+@pytest.mark.release(seconds=20)
+def test_a_task_that_a_restore_has_started_moves_too(tmp_path: Path) -> None:
+    """It was given the restored data beside the volume's own, before these were swapped."""
+    with disk_lab(tmp_path) as site:
+        site.load_image("busybox")
+        (password := tmp_path / "password").write_text("correct horse battery staple")
+        site.shell(f"mkdir {site.new_disk}/backups")
+        access = (f"--repository={site.new_disk}/backups", f"--password-file={password}")
+        site.fairway("backup", "target", "create", "nas", *access)
+        hooks = {"backup": {"dump": "echo restored", "load": "sh -c 'cat >/data/rows'"}}
+        db = {"image": "busybox:1", "init": True, "command": ["sleep", "1d"], "volumes": ["data:/data"]}
+        volumes = {"data": {"x-fairway": {"backup": {"to": "nas"}}}}
+        site.deploy(json.dumps({"name": "shop", "services": {"db": db | {"x-fairway": hooks}}, "volumes": volumes}))
+        site.fairway("volume", "backup", "shop/data")
+        site.fairway("volume", "restore", "shop/data", "--replace")
+        task_id = site.task_id(DB)
+        site.shell(f"fairway host move-volumes {site.new_disk}/volumes")
+        site.wait_replaced(DB, task_id)
+        run_in_task(site, DB, "sh", "-c", "echo later >>/data/rows")
+        site.shell(f"rm -r {VOLUMES}")
+        site.fairway("restart", DB)
+        assert run_in_task(site, DB, "cat", "/data/rows") == "restored\nlater\n"

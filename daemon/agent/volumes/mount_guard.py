@@ -110,12 +110,17 @@ class MountGuard:
         self._add(task_id, uses, project_files)
 
     async def adopt(self, task: Task, mounts: Sequence[tuple[Volume, str, str]]) -> None:
-        """Records a task that an older version has started. Each mount has a volume, a mount point and a subpath."""
+        """Records a task that an older version has started, or whose data a restore has just put in place.
+
+        Each mount has a volume, a mount point and a subpath.
+        """
         task_id = task.meta.id
         container = task.spec.container
-        if task_id in self.records.project_files or any(task_id in use.tasks for use in self.records.uses.values()):
-            return
-        if not (mounts or container.mounts) or not await run_sync(self._runs, task_id):
+        known_ids = {volume_id for volume_id, use in self.records.uses.items() if task_id in use.tasks}
+        mounts = [mount for mount in mounts if mount[0].meta.id not in known_ids]
+        has_project_files = any(mount.kind == Mount.KIND_SHIPPED and mount.read_only for mount in container.mounts)
+        lacks_project_files = has_project_files and task_id not in self.records.project_files
+        if not (mounts or lacks_project_files) or not await run_sync(self._runs, task_id):
             return
         uses: dict[str, Use] = {}
         project_files = None
@@ -127,7 +132,7 @@ class MountGuard:
                 use.tasks.setdefault(task_id, {})[target] = f"data/{subpath}"
                 if target and not (subpath or use.is_image or container.isolation.runtime):
                     await run_sync(self._correct_by_mount, use, task_id, target)
-            if any(mount.kind == Mount.KIND_SHIPPED and mount.read_only for mount in container.mounts):
+            if lacks_project_files:
                 project_files = await run_sync(place_of, self.folders.project_files)
         except (StorageFailure, OSError, KeyError) as error:
             logger.warning("task %s: not all of its mounts are checked: %s", task.meta.name, error)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import trio
@@ -21,6 +21,7 @@ from daemon.agent.volumes.mount_guard import CATCHING_UP, MOVED
 from daemon.agent.volumes.role import VolumeHost
 from daemon.node.host.conditions import MOUNTS
 from daemon.node.host.view import HostView
+from daemon.state.backups import is_staging
 from proto.objects_pb2 import TASK_STATE_RUNNING, Cluster, Mount, NodeCondition, Task, Volume
 from proto.process import clock, ticker
 from proto.rules.levels import DATA_SAFETY_LEVEL
@@ -87,7 +88,9 @@ class MountWatch:
         if not self._has_adopted and host.view.complete:
             for task in host.view.tasks:
                 if task.status.state == TASK_STATE_RUNNING:
-                    await guard.adopt(task, [*_mounts_of(task, host.view)])
+                    # A task on the staged data of a restore has not mounted the volume's own.
+                    mounts = [mount for mount in _mounts_of(task, host.view) if not is_staging(mount[0])]
+                    await guard.adopt(task, mounts)
             self._has_adopted = True
         uses = [(guard.folder_of(volume_id, use), use) for volume_id, use in records.uses.items()]
         project_files = [*records.project_files.items()]
@@ -156,6 +159,12 @@ async def protect_at_end(host: VolumeHost) -> None:
         if (host.view.cluster or Cluster()).feature_level >= DATA_SAFETY_LEVEL:
             with trio.move_on_after(PROTECT_S_MAX, shield=True), contextlib.suppress(OSError):
                 await host.mounts.protect_all()
+
+
+async def adopt_restored(host: VolumeHost, task_ids: Collection[str]) -> None:
+    """Records the tasks that were started on the staged data of a restore, which are now the volume's."""
+    for task in [task for task in host.view.tasks if task.meta.id in task_ids]:
+        await host.mounts.adopt(task, [*_mounts_of(task, host.view)])
 
 
 def _mounts_of(task: Task, view: HostView) -> Iterator[tuple[Volume, str, str]]:

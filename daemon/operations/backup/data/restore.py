@@ -20,6 +20,7 @@ import trio
 
 from daemon.agent.tasks.restore_gate import RestoreGate, Stage
 from daemon.agent.volumes.importing import VolumeImports
+from daemon.agent.volumes.mount_watch import adopt_restored
 from daemon.node.errors import Refused
 from daemon.node.host.view import HostView
 from daemon.operations.backup.data.hooks import Hooks, TaskHooks
@@ -156,6 +157,7 @@ class Restorer:
             stage.folder = path
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(volume_import.commit, path)
+            await adopt_restored(self.room.host, stage.task_ids)
         return result
 
     async def _check_data_inside(self, context: BackupContext, path: Path) -> None:
