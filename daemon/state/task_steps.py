@@ -104,12 +104,11 @@ def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[
             if not ended(task):
                 mark_lost(draft.edit(task), "its host was removed from the cluster")
             release_task(draft, task)
-        elif (
-            node.state == objects.NODE_STATE_DOWN
-            and not ended(task)
-            and not waits_for_host(task, node, draft.now_unix_ms)
-        ):
-            lose_with_host(draft.edit(task), node)
+        elif node.state == objects.NODE_STATE_DOWN and not ended(task):
+            if waits_for_host(task, node, draft.now_unix_ms):
+                draft.wake_at(node.awaited_until_unix_ms)
+            else:
+                lose_with_host(draft.edit(task), node)
 
 
 def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
