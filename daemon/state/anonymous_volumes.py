@@ -54,6 +54,12 @@ def follow_tasks(store: Store) -> bool:
     return feature_level_of(store) >= DATA_SAFETY_LEVEL
 
 
+def is_backed_up(volume: Volume) -> bool:
+    """Returns whether this is an anonymous volume with backups. Its task waits for its data, as for a named one's."""
+    has_backups = volume.HasField("backup") or volume.backup_status.HasField("good")
+    return has_backups and bool(_owner_keys(volume)) and not volume.anonymous.blank
+
+
 def of_slot(draft: Draft, tenant: str, app: str, service: str, slot: int) -> list[Volume]:
     """Returns the slot's anonymous volumes, the oldest first."""
     return _present_volumes(draft, (tenant, app, service, slot))

@@ -120,7 +120,7 @@ class DataGuard:
             self._awaited_ids.add(volume_id)
             self._poll_now.set()
             raise
-        if not is_named(volume):
+        if not (is_named(volume) or volume.fresh):  # an anonymous volume is `fresh` after the loss of its host
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._existing_ids.add(volume_id)

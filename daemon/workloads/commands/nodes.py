@@ -15,6 +15,7 @@ from daemon.node.identity.node_names import labels_error
 from daemon.node.known_peers import has_voter_role
 from daemon.state import site_rules as rules
 from daemon.state.allocator import leases_held_by
+from daemon.state.anonymous_volumes import follow_tasks, is_backed_up
 from daemon.state.backups import is_guarded, note_loss
 from daemon.state.claims import has_held_data, outlives_host
 from daemon.state.cordons import OPERATORS, cordons_of, remove_cordon, set_cordon
@@ -133,7 +134,14 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     node = find_node(store, request.node)
     tasks = store.table(objects.Task).by("node", node.meta.id)
     node_volumes = store.table(objects.Volume).by("node", node.meta.id)
+    unnamed_volumes = [
+        volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and not is_named(volume)
+    ]
+    abandoned_volumes = [volume for volume in unnamed_volumes if not outlives_host(volume)]
     volumes = [volume for volume in node_volumes if not in_trash(volume)]
+    if follow_tasks(store):
+        volumes += filter(is_backed_up, abandoned_volumes)
+        abandoned_volumes = [volume for volume in abandoned_volumes if not is_backed_up(volume)]
     set_aside_volumes = [volume for volume in node_volumes if in_trash(volume)]
     images = images_only_on(store, node.meta.id)
     if not request.force:
@@ -155,10 +163,6 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
             after.node_id = ""
         if after != store.get(objects.Volume, volume.meta.id):
             draft.update(after)
-    unnamed_volumes = [
-        volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and not is_named(volume)
-    ]
-    abandoned_volumes = [volume for volume in unnamed_volumes if not outlives_host(volume)]
     for volume in abandoned_volumes:
         draft.delete(volume)
     for image in store.table(objects.Image):

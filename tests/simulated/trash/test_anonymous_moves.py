@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from proto.objects_pb2 import NODE_STATE_DOWN
 from proto.storage_pb2 import Claim
+from tests.simulated.backups import access, add_target
 from tests.simulated.data_backups.app import read, refused, stop, write
 from tests.simulated.releases.apps import compose, service
 from tests.simulated.trash.app import deploy, down, entries, follow, wait_entries
@@ -290,3 +292,75 @@ def test_the_next_leader_finishes_the_move(make_cluster, stage):
     cluster.sleep(30)
     wait_left(cluster, old)
     assert starts == [b"mine"]
+
+
+def backed_up(cluster):
+    """Returns the task's host."""
+    add_target(cluster)
+    host = filled(cluster)
+    cluster.fairway("volume", "backup", NAME, "--to", "offsite", "--schedule", "0 3 * * *")
+    cluster.fairway("volume", "backup", NAME)
+    return host
+
+
+@pytest.mark.parametrize(("down_s", "has_moved"), [(0, False), (1200, False), (0, True)])
+def test_one_with_backups_waits_for_a_restore_when_its_host_is_lost(workers, down_s, has_moved):
+    lost = backed_up(workers)
+    if has_moved:
+        workers.fairway("host", "drain", lost.name)
+        lost = home(workers)
+    starts = watch_starts(workers)
+    lost.cut_power()
+    workers.poll(lambda: workers.node(lost).state == NODE_STATE_DOWN, "the host is down")
+    workers.sleep(down_s)
+    assert "--force" not in refused(workers, "host", "rm", lost.name)
+    assert "wait for `fairway volume restore --all`" in workers.fairway("host", "rm", "--force", lost.name).stdout
+    workers.sleep(30)
+    assert not starts and "fairway volume restore" in workers.fairway("why", "db/s", ok=False).stdout
+    workers.fairway("volume", "restore", "--all")
+    home(workers)
+    assert starts == [b"mine"] and Data(workers, NAME).volume.backup.cron
+
+
+def test_one_with_backups_waits_for_its_host_to_return(workers):
+    lost = backed_up(workers)
+    write(workers, db__rows="later")
+    starts = watch_starts(workers)
+    lost.cut_power()
+    workers.sleep(1200)
+    lost.power_on()
+    workers.poll(lambda: starts, "the task starts")
+    assert starts == [b"later"]
+
+
+@pytest.mark.parametrize("takes_its_name", [False, True])
+def test_one_with_backups_is_restored_with_its_cluster(make_cluster, takes_its_name):
+    one = make_cluster(hosts=1)
+    old = backed_up(one)
+    one.fairway("cluster", "backup", "--to", "offsite")
+    fresh = one.new_host()
+    starts = watch_starts(one)
+    old.cut_power()
+    one.sleep(1)
+    one.fairway("cluster", "restore", *access(one), "--yes", *["--name", old.name] * takes_its_name, host=fresh)
+    one.load_image(volumes=["/data/db"])
+    one.sleep(300)
+    if not takes_its_name:
+        one.fairway("host", "rm", "--force", old.name)
+    assert not starts
+    one.fairway("volume", "restore", "--all")
+    one.poll(lambda: starts, "the task starts")
+    assert starts == [b"mine"]
+
+
+def test_one_with_backups_starts_empty_on_request(workers):
+    lost = backed_up(workers)
+    lost.cut_power()
+    workers.poll(lambda: workers.node(lost).state == NODE_STATE_DOWN, "the host is down")
+    workers.fairway("host", "rm", "--force", lost.name)
+    starts = watch_starts(workers)
+    workers.fairway("volume", "reset", NAME)
+    home(workers)
+    write(workers, db__rows="new")
+    workers.fairway("restart", "db")
+    assert starts == [None, b"new"]

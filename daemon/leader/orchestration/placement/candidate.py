@@ -92,7 +92,8 @@ def candidate_of(
         return reason
     volumes = without_lost_hosts(volumes, nodes)
     anonymous_volumes = without_broken([*available_to(draft, task, image), *sources_for(draft, task, volumes)], volumes)
-    if volume_problem := next(filter(None, (why_unavailable(volume, nodes) for volume in anonymous_volumes)), ""):
+    volume_problems = (why_unavailable(draft, volume, nodes) for volume in anonymous_volumes)
+    if volume_problem := next(filter(None, volume_problems), ""):
         return volume_problem
     home, predecessor = data_host(draft, task, image.manifest_digest, anonymous_volumes, nodes)
     if home and is_temporarily_cordoned(nodes[home]):

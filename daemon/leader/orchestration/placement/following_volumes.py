@@ -1,7 +1,8 @@
 """Brings a task's anonymous volumes to the host that the scheduler has chosen for it, before it starts there. Pure.
 
 The slot's old task stops only once there is such a host. The volumes then move like named ones (volume_failover.py),
-each by itself, and the next placement prefers their new host. Only the volumes of a host that is down stay behind.
+each by itself, and the next placement prefers their new host. Only the volumes of a host that is down stay behind,
+and the task waits for those that have backups.
 
 A volume's holder is the task that last mounted it. A *blank* volume has never been written to. A claim is a host's
 numbered right to use a volume. In a *scan*, a host checks what a task has written.
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from itertools import chain
 
 from daemon.leader.orchestration.placement.scheduler import Candidate
-from daemon.state.anonymous_volumes import follow_tasks, holder_of, is_mounted, of_slot
+from daemon.state.anonymous_volumes import follow_tasks, holder_of, is_backed_up, is_mounted, of_slot
 from daemon.state.budget import may_disrupt
 from daemon.state.claims import note_failure, previous_host, unavailable_reason
 from daemon.state.draft import Draft
@@ -104,10 +105,13 @@ def without_broken(anonymous: Sequence[Volume], named: Sequence[Volume]) -> Sequ
     return [volume for volume in anonymous if not (hosts and volume.node_id not in hosts and volume.problem)]
 
 
-def why_unavailable(volume: Volume, nodes: Mapping[str, Node]) -> str:
+def why_unavailable(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> str:
     """Returns why a task must wait for this anonymous volume; empty if it need not."""
     if reason := unavailable_reason(volume, nodes):
         return reason
+    is_lost = bool(volume.node_id) and not _is_up(volume.node_id, nodes) and previous_host(volume, nodes) is None
+    if is_lost and is_backed_up(volume) and follow_tasks(draft.store):
+        return f"waits for the host of volume {volume.meta.name}; see `fairway volume why {full_name(volume)}`"
     if volume.move.node_id in nodes:
         return _moving_text(volume, nodes[volume.move.node_id])
     if volume.claim.state != Claim.STATE_GRANTED or not volume.HasField("claim"):

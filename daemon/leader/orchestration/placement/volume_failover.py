@@ -16,6 +16,7 @@ from daemon.leader.orchestration.placement.filters import availability_refusals
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.placement.volume_search import follow_search, stop_users
 from daemon.state import claims
+from daemon.state.anonymous_volumes import is_backed_up
 from daemon.state.budget import may_disrupt
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
@@ -202,7 +203,7 @@ class VolumePlacement:
         volumes = group.volumes
         if any(volume.HasField("move") for volume in volumes):
             self._move(group, is_down)
-        elif group.home is None and any(volume.HasField("anonymous") for volume in volumes):
+        elif group.home is None and any(map(_only_returns, volumes)):
             self._undo_move(group)
         elif group.home is None or any(volume.claim.state == Claim.STATE_EXPIRED for volume in volumes):
             self._recover(group)
@@ -399,6 +400,11 @@ def _is_needed(group: Group) -> bool:
 def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:
     """Returns whether the copy is recent enough to stop the tasks; most data is sent while they still run."""
     return not is_incremental(volume.storage) or copy.taken_unix_ms not in (0, volume.move.copied_unix_ms)
+
+
+def _only_returns(volume: Volume) -> bool:
+    """Returns whether an anonymous volume on a removed host can only go back to the host that it came from."""
+    return volume.HasField("anonymous") and (claims.outlives_host(volume) or not is_backed_up(volume))
 
 
 def _survives_host_loss(volume: Volume) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.anonymous_volumes import is_backed_up
 from daemon.state.backup_schedules import all_statuses
 from daemon.state.backups import Subject, is_guarded, policy_of, status_of
 from daemon.state.tasks import ended
@@ -145,7 +146,7 @@ def _is_searched(volume: objects.Volume) -> bool:
     """
     if in_trash(volume):
         return not volume.HasField("claim") or volume.claim.state == Claim.STATE_ACTIVE
-    return is_named(volume)
+    return is_named(volume) or is_backed_up(volume)
 
 
 def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
