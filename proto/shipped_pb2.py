@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/shipped.proto\x12\nfairway.v1\"\x8d\x01\n\x0cShippedFiles\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0c\n\x04\x66ile\x18\x03 \x01(\t\x12\x12\n\nfile_count\x18\x04 \x01(\r\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12\'\n\x05owner\x18\xd0\x0f \x01(\x0b\x32\x17.fairway.v1.FolderOwner\"5\n\x0b\x46olderOwner\x12\x0b\n\x03uid\x18\x01 \x01(\r\x12\x0b\n\x03gid\x18\x02 \x01(\r\x12\x0c\n\x04mode\x18\x03 \x01(\r\"\xa5\x02\n\x0cShippedEntry\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.ShippedEntry.Kind\x12\x0c\n\x04mode\x18\x03 \x01(\r\x12\x0b\n\x03uid\x18\x04 \x01(\r\x12\x0b\n\x03gid\x18\x05 \x01(\r\x12\x0f\n\x07\x63ontent\x18\x06 \x01(\x0c\x12\x13\n\nsize_bytes\x18\xd0\x0f \x01(\x03\x12\x19\n\x10modified_unix_ns\x18\xd1\x0f \x01(\x03\x12\x10\n\x07tracked\x18\xd2\x0f \x01(\x08\x12\x12\n\tcommitted\x18\xd3\x0f \x01(\x08\"K\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\r\n\tKIND_FILE\x10\x01\x12\x0f\n\x0bKIND_FOLDER\x10\x02\x12\r\n\tKIND_LINK\x10\x03\"r\n\x0bShippedTree\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12)\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12(\n\x05\x66\x61\x63ts\x18\xd0\x0f \x01(\x0b\x32\x18.fairway.v1.ProjectFacts\"\xdf\x01\n\x0cProjectFacts\x12)\n\x03git\x18\x01 \x01(\x0e\x32\x1c.fairway.v1.ProjectFacts.Git\x12\x0f\n\x07tracked\x18\x02 \x03(\x0c\x12\x13\n\x0buncommitted\x18\x03 \x03(\x0c\x12\x0e\n\x06merges\x18\x04 \x01(\x08\x12(\n\x06layout\x18\x05 \x01(\x0b\x32\x18.fairway.v1.FolderLayout\x12\x10\n\x08withheld\x18\x06 \x03(\x0c\"2\n\x03Git\x12\x0f\n\x0bGIT_UNKNOWN\x10\x00\x12\x0c\n\x08GIT_NONE\x10\x01\x12\x0c\n\x08GIT_USED\x10\x02\"E\n\x0c\x46olderLayout\x12\x0f\n\x07\x66olders\x18\x01 \x03(\x0c\x12\x14\n\x0cmount_points\x18\x02 \x03(\x0c\x12\x0e\n\x06hidden\x18\x03 \x03(\x0c\"\xf0\x02\n\x0c\x46olderRecord\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12)\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12\x11\n\thas_facts\x18\x03 \x01(\x08\x12\x0f\n\x07has_git\x18\x04 \x01(\x08\x12(\n\x06layout\x18\x05 \x01(\x0b\x32\x18.fairway.v1.FolderLayout\x12\x0f\n\x07written\x18\x06 \x03(\x0c\x12\x10\n\x08imported\x18\x07 \x01(\x08\x12\x0f\n\x07\x64iffers\x18\x08 \x01(\x08\x12&\n\x05owner\x18\t \x01(\x0b\x32\x17.fairway.v1.FolderOwner\x12\x13\n\x0bneeds_owner\x18\n \x01(\x08\x12*\n\x08incoming\x18\x0b \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12(\n\nleft_alone\x18\x0c \x03(\x0b\x32\x14.fairway.v1.KeptFile\x12\x10\n\x08trash_id\x18\r \x01(\t\"n\n\x13\x43heckShippedRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12)\n\x07updates\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VolumeUpdate\"E\n\x0cVolumeUpdate\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12%\n\x04tree\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ShippedTree\"\x98\x01\n\x11\x43heckShippedReply\x12\x0f\n\x07missing\x18\x01 \x03(\t\x12&\n\x07volumes\x18\x02 \x03(\x0b\x32\x15.fairway.v1.AppVolume\x12\x32\n\x0b\x64ifferences\x18\x03 \x03(\x0b\x32\x1d.fairway.v1.VolumeDifferences\x12\x16\n\rprotects_data\x18\xd0\x0f \x01(\x08\"V\n\tAppVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06seeded\x18\x02 \x01(\x08\x12+\n\x08\x64\x65ployed\x18\xd0\x0f \x03(\x0b\x32\x18.fairway.v1.ShippedFiles\"\xd3\x01\n\x11VolumeDifferences\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12\"\n\x04kept\x18\x02 \x03(\x0b\x32\x14.fairway.v1.KeptFile\x12\x12\n\nkept_count\x18\x03 \x01(\r\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12)\n\x06record\x18\xd0\x0f \x01(\x0b\x32\x18.fairway.v1.FolderRecord\x12\x15\n\x0c\x63hange_count\x18\xd1\x0f \x01(\r\x12#\n\x04lost\x18\xd2\x0f \x03(\x0b\x32\x14.fairway.v1.LostFile\"\x86\x02\n\x08KeptFile\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12+\n\x06reason\x18\x02 \x01(\x0e\x32\x1b.fairway.v1.KeptFile.Reason\"\xbe\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\x12\n\x0eREASON_CHANGED\x10\x01\x12\x19\n\x15REASON_REMOVED_BY_APP\x10\x02\x12\x1d\n\x19REASON_REMOVED_BY_PROJECT\x10\x03\x12\x10\n\x0cREASON_ADDED\x10\x04\x12\x0f\n\x0bREASON_DATA\x10\x05\x12\x13\n\x0fREASON_DATABASE\x10\x06\x12\x16\n\x12REASON_NOT_REMOVED\x10\x07\"9\n\x08LostFile\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12\x0f\n\x07removed\x18\x02 \x01(\x08\x12\x0e\n\x06git_id\x18\x03 \x01(\t\"P\n\x14\x43ompareVolumeRequest\x12\x11\n\tvolume_id\x18\x01 \x01(\t\x12%\n\x04tree\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ShippedTreeb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13proto/shipped.proto\x12\nfairway.v1\"\x9e\x01\n\x0cShippedFiles\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0c\n\x04\x66ile\x18\x03 \x01(\t\x12\x12\n\nfile_count\x18\x04 \x01(\r\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12\'\n\x05owner\x18\xd0\x0f \x01(\x0b\x32\x17.fairway.v1.FolderOwner\x12\x0f\n\x06in_git\x18\xd1\x0f \x01(\x08\"5\n\x0b\x46olderOwner\x12\x0b\n\x03uid\x18\x01 \x01(\r\x12\x0b\n\x03gid\x18\x02 \x01(\r\x12\x0c\n\x04mode\x18\x03 \x01(\r\"\xa5\x02\n\x0cShippedEntry\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12+\n\x04kind\x18\x02 \x01(\x0e\x32\x1d.fairway.v1.ShippedEntry.Kind\x12\x0c\n\x04mode\x18\x03 \x01(\r\x12\x0b\n\x03uid\x18\x04 \x01(\r\x12\x0b\n\x03gid\x18\x05 \x01(\r\x12\x0f\n\x07\x63ontent\x18\x06 \x01(\x0c\x12\x13\n\nsize_bytes\x18\xd0\x0f \x01(\x03\x12\x19\n\x10modified_unix_ns\x18\xd1\x0f \x01(\x03\x12\x10\n\x07tracked\x18\xd2\x0f \x01(\x08\x12\x12\n\tcommitted\x18\xd3\x0f \x01(\x08\"K\n\x04Kind\x12\x14\n\x10KIND_UNSPECIFIED\x10\x00\x12\r\n\tKIND_FILE\x10\x01\x12\x0f\n\x0bKIND_FOLDER\x10\x02\x12\r\n\tKIND_LINK\x10\x03\"r\n\x0bShippedTree\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12)\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12(\n\x05\x66\x61\x63ts\x18\xd0\x0f \x01(\x0b\x32\x18.fairway.v1.ProjectFacts\"\xdf\x01\n\x0cProjectFacts\x12)\n\x03git\x18\x01 \x01(\x0e\x32\x1c.fairway.v1.ProjectFacts.Git\x12\x0f\n\x07tracked\x18\x02 \x03(\x0c\x12\x13\n\x0buncommitted\x18\x03 \x03(\x0c\x12\x0e\n\x06merges\x18\x04 \x01(\x08\x12(\n\x06layout\x18\x05 \x01(\x0b\x32\x18.fairway.v1.FolderLayout\x12\x10\n\x08withheld\x18\x06 \x03(\x0c\"2\n\x03Git\x12\x0f\n\x0bGIT_UNKNOWN\x10\x00\x12\x0c\n\x08GIT_NONE\x10\x01\x12\x0c\n\x08GIT_USED\x10\x02\"E\n\x0c\x46olderLayout\x12\x0f\n\x07\x66olders\x18\x01 \x03(\x0c\x12\x14\n\x0cmount_points\x18\x02 \x03(\x0c\x12\x0e\n\x06hidden\x18\x03 \x03(\x0c\"\xf0\x02\n\x0c\x46olderRecord\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12)\n\x07\x65ntries\x18\x02 \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12\x11\n\thas_facts\x18\x03 \x01(\x08\x12\x0f\n\x07has_git\x18\x04 \x01(\x08\x12(\n\x06layout\x18\x05 \x01(\x0b\x32\x18.fairway.v1.FolderLayout\x12\x0f\n\x07written\x18\x06 \x03(\x0c\x12\x10\n\x08imported\x18\x07 \x01(\x08\x12\x0f\n\x07\x64iffers\x18\x08 \x01(\x08\x12&\n\x05owner\x18\t \x01(\x0b\x32\x17.fairway.v1.FolderOwner\x12\x13\n\x0bneeds_owner\x18\n \x01(\x08\x12*\n\x08incoming\x18\x0b \x03(\x0b\x32\x18.fairway.v1.ShippedEntry\x12(\n\nleft_alone\x18\x0c \x03(\x0b\x32\x14.fairway.v1.KeptFile\x12\x10\n\x08trash_id\x18\r \x01(\t\"n\n\x13\x43heckShippedRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03\x61pp\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12)\n\x07updates\x18\x04 \x03(\x0b\x32\x18.fairway.v1.VolumeUpdate\"E\n\x0cVolumeUpdate\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12%\n\x04tree\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ShippedTree\"\x98\x01\n\x11\x43heckShippedReply\x12\x0f\n\x07missing\x18\x01 \x03(\t\x12&\n\x07volumes\x18\x02 \x03(\x0b\x32\x15.fairway.v1.AppVolume\x12\x32\n\x0b\x64ifferences\x18\x03 \x03(\x0b\x32\x1d.fairway.v1.VolumeDifferences\x12\x16\n\rprotects_data\x18\xd0\x0f \x01(\x08\"j\n\tAppVolume\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06seeded\x18\x02 \x01(\x08\x12+\n\x08\x64\x65ployed\x18\xd0\x0f \x03(\x0b\x32\x18.fairway.v1.ShippedFiles\x12\x12\n\tunmounted\x18\xd1\x0f \x01(\x08\"\xd3\x01\n\x11VolumeDifferences\x12\x0e\n\x06volume\x18\x01 \x01(\t\x12\"\n\x04kept\x18\x02 \x03(\x0b\x32\x14.fairway.v1.KeptFile\x12\x12\n\nkept_count\x18\x03 \x01(\r\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12)\n\x06record\x18\xd0\x0f \x01(\x0b\x32\x18.fairway.v1.FolderRecord\x12\x15\n\x0c\x63hange_count\x18\xd1\x0f \x01(\r\x12#\n\x04lost\x18\xd2\x0f \x03(\x0b\x32\x14.fairway.v1.LostFile\"\x86\x02\n\x08KeptFile\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12+\n\x06reason\x18\x02 \x01(\x0e\x32\x1b.fairway.v1.KeptFile.Reason\"\xbe\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\x12\n\x0eREASON_CHANGED\x10\x01\x12\x19\n\x15REASON_REMOVED_BY_APP\x10\x02\x12\x1d\n\x19REASON_REMOVED_BY_PROJECT\x10\x03\x12\x10\n\x0cREASON_ADDED\x10\x04\x12\x0f\n\x0bREASON_DATA\x10\x05\x12\x13\n\x0fREASON_DATABASE\x10\x06\x12\x16\n\x12REASON_NOT_REMOVED\x10\x07\"9\n\x08LostFile\x12\x0c\n\x04path\x18\x01 \x01(\x0c\x12\x0f\n\x07removed\x18\x02 \x01(\x08\x12\x0e\n\x06git_id\x18\x03 \x01(\t\"P\n\x14\x43ompareVolumeRequest\x12\x11\n\tvolume_id\x18\x01 \x01(\t\x12%\n\x04tree\x18\x02 \x01(\x0b\x32\x17.fairway.v1.ShippedTreeb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,39 +32,39 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.shipped_pb2', _global
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_SHIPPEDFILES']._serialized_start=36
-  _globals['_SHIPPEDFILES']._serialized_end=177
-  _globals['_FOLDEROWNER']._serialized_start=179
-  _globals['_FOLDEROWNER']._serialized_end=232
-  _globals['_SHIPPEDENTRY']._serialized_start=235
-  _globals['_SHIPPEDENTRY']._serialized_end=528
-  _globals['_SHIPPEDENTRY_KIND']._serialized_start=453
-  _globals['_SHIPPEDENTRY_KIND']._serialized_end=528
-  _globals['_SHIPPEDTREE']._serialized_start=530
-  _globals['_SHIPPEDTREE']._serialized_end=644
-  _globals['_PROJECTFACTS']._serialized_start=647
-  _globals['_PROJECTFACTS']._serialized_end=870
-  _globals['_PROJECTFACTS_GIT']._serialized_start=820
-  _globals['_PROJECTFACTS_GIT']._serialized_end=870
-  _globals['_FOLDERLAYOUT']._serialized_start=872
-  _globals['_FOLDERLAYOUT']._serialized_end=941
-  _globals['_FOLDERRECORD']._serialized_start=944
-  _globals['_FOLDERRECORD']._serialized_end=1312
-  _globals['_CHECKSHIPPEDREQUEST']._serialized_start=1314
-  _globals['_CHECKSHIPPEDREQUEST']._serialized_end=1424
-  _globals['_VOLUMEUPDATE']._serialized_start=1426
-  _globals['_VOLUMEUPDATE']._serialized_end=1495
-  _globals['_CHECKSHIPPEDREPLY']._serialized_start=1498
-  _globals['_CHECKSHIPPEDREPLY']._serialized_end=1650
-  _globals['_APPVOLUME']._serialized_start=1652
-  _globals['_APPVOLUME']._serialized_end=1738
-  _globals['_VOLUMEDIFFERENCES']._serialized_start=1741
-  _globals['_VOLUMEDIFFERENCES']._serialized_end=1952
-  _globals['_KEPTFILE']._serialized_start=1955
-  _globals['_KEPTFILE']._serialized_end=2217
-  _globals['_KEPTFILE_REASON']._serialized_start=2027
-  _globals['_KEPTFILE_REASON']._serialized_end=2217
-  _globals['_LOSTFILE']._serialized_start=2219
-  _globals['_LOSTFILE']._serialized_end=2276
-  _globals['_COMPAREVOLUMEREQUEST']._serialized_start=2278
-  _globals['_COMPAREVOLUMEREQUEST']._serialized_end=2358
+  _globals['_SHIPPEDFILES']._serialized_end=194
+  _globals['_FOLDEROWNER']._serialized_start=196
+  _globals['_FOLDEROWNER']._serialized_end=249
+  _globals['_SHIPPEDENTRY']._serialized_start=252
+  _globals['_SHIPPEDENTRY']._serialized_end=545
+  _globals['_SHIPPEDENTRY_KIND']._serialized_start=470
+  _globals['_SHIPPEDENTRY_KIND']._serialized_end=545
+  _globals['_SHIPPEDTREE']._serialized_start=547
+  _globals['_SHIPPEDTREE']._serialized_end=661
+  _globals['_PROJECTFACTS']._serialized_start=664
+  _globals['_PROJECTFACTS']._serialized_end=887
+  _globals['_PROJECTFACTS_GIT']._serialized_start=837
+  _globals['_PROJECTFACTS_GIT']._serialized_end=887
+  _globals['_FOLDERLAYOUT']._serialized_start=889
+  _globals['_FOLDERLAYOUT']._serialized_end=958
+  _globals['_FOLDERRECORD']._serialized_start=961
+  _globals['_FOLDERRECORD']._serialized_end=1329
+  _globals['_CHECKSHIPPEDREQUEST']._serialized_start=1331
+  _globals['_CHECKSHIPPEDREQUEST']._serialized_end=1441
+  _globals['_VOLUMEUPDATE']._serialized_start=1443
+  _globals['_VOLUMEUPDATE']._serialized_end=1512
+  _globals['_CHECKSHIPPEDREPLY']._serialized_start=1515
+  _globals['_CHECKSHIPPEDREPLY']._serialized_end=1667
+  _globals['_APPVOLUME']._serialized_start=1669
+  _globals['_APPVOLUME']._serialized_end=1775
+  _globals['_VOLUMEDIFFERENCES']._serialized_start=1778
+  _globals['_VOLUMEDIFFERENCES']._serialized_end=1989
+  _globals['_KEPTFILE']._serialized_start=1992
+  _globals['_KEPTFILE']._serialized_end=2254
+  _globals['_KEPTFILE_REASON']._serialized_start=2064
+  _globals['_KEPTFILE_REASON']._serialized_end=2254
+  _globals['_LOSTFILE']._serialized_start=2256
+  _globals['_LOSTFILE']._serialized_end=2313
+  _globals['_COMPAREVOLUMEREQUEST']._serialized_start=2315
+  _globals['_COMPAREVOLUMEREQUEST']._serialized_end=2395
 # @@protoc_insertion_point(module_scope)

@@ -33,6 +33,7 @@ class ShippedFiles(_message.Message):
     FILE_COUNT_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     OWNER_FIELD_NUMBER: _builtins.int
+    IN_GIT_FIELD_NUMBER: _builtins.int
     digest: _builtins.str
     """manifest digest of the image that holds the files"""
     source: _builtins.str
@@ -41,6 +42,8 @@ class ShippedFiles(_message.Message):
     """name of a single file; empty: a folder is mounted"""
     file_count: _builtins.int
     size_bytes: _builtins.int
+    in_git: _builtins.bool
+    """of a volume's files: Git has every one of them"""
     @_builtins.property
     def owner(self) -> Global___FolderOwner:
         """of a volume's own files, if its container starts as root; needs feature level 19"""
@@ -54,10 +57,11 @@ class ShippedFiles(_message.Message):
         file_count: _builtins.int = ...,
         size_bytes: _builtins.int = ...,
         owner: Global___FolderOwner | None = ...,
+        in_git: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "file", b"file", "file_count", b"file_count", "owner", b"owner", "size_bytes", b"size_bytes", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "file", b"file", "file_count", b"file_count", "in_git", b"in_git", "owner", b"owner", "size_bytes", b"size_bytes", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -484,9 +488,12 @@ class AppVolume(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     SEEDED_FIELD_NUMBER: _builtins.int
     DEPLOYED_FIELD_NUMBER: _builtins.int
+    UNMOUNTED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seeded: _builtins.bool
     """it began with files of the project, and follows them"""
+    unmounted: _builtins.bool
+    """the app has services, and none of them mounts it"""
     @_builtins.property
     def deployed(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippedFiles]:
         """what the app's services mount it with now"""
@@ -497,10 +504,11 @@ class AppVolume(_message.Message):
         name: _builtins.str = ...,
         seeded: _builtins.bool = ...,
         deployed: _abc.Iterable[Global___ShippedFiles] | None = ...,
+        unmounted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deployed", b"deployed", "name", b"name", "seeded", b"seeded"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deployed", b"deployed", "name", b"name", "seeded", b"seeded", "unmounted", b"unmounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,7 +6,7 @@ import enum
 import os
 import stat
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -51,8 +51,14 @@ class MountModes:
     """Answers for all local mounts of a project, from what is at their paths and which volumes the app has."""
 
     def __init__(
-        self, app: AppSpec, mounts: Sequence[LocalMount], project: Path, existing_volumes: Mapping[str, bool]
+        self,
+        app: AppSpec,
+        mounts: Sequence[LocalMount],
+        project: Path,
+        existing_volumes: Mapping[str, bool],
+        unmounted_volumes: Collection[str],
     ) -> None:
+        self._unmounted_volumes = unmounted_volumes
         self._mounts = mounts
         self._project = project
         self._existing_volumes = existing_volumes
@@ -111,6 +117,8 @@ class MountModes:
             return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit_choices)
         writable = not all(other.read_only for other in same_path_mounts)
         was_seeded = self._existing_volumes.get(self.volume_name(mount))
+        if was_seeded and not writable and self.volume_name(mount) in self._unmounted_volumes:
+            was_seeded = None  # it has what the folder had when it was writable
         if self.is_file(mount) and was_seeded:
             return Choice.SEED
         if was_seeded is False:

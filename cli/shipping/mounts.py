@@ -7,7 +7,7 @@ as its content.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
@@ -45,6 +45,7 @@ class Deployed:
 
     ask: Ask
     files: Mapping[str, Sequence[ShippedFiles]]  # by volume: what the app mounts it with now
+    unmounted: Collection[str] = ()  # volumes that earlier versions of the app have left
 
 
 @dataclass
@@ -115,7 +116,7 @@ class _MountResolver:
         boundary: Boundary,
         deployed: Deployed | None,
     ) -> None:
-        self._modes = MountModes(whole_app, mounts, project, existing_volumes)
+        self._modes = MountModes(whole_app, mounts, project, existing_volumes, deployed.unmounted if deployed else ())
         self._deployed = deployed
         self._seeder = Seeder(project, deployed.ask) if deployed is not None else None
         self._boundary = boundary

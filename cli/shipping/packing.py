@@ -68,7 +68,16 @@ class PackedFiles:
             file=self.file,
             file_count=self.file_count,
             size_bytes=self.size_bytes,
+            in_git=self.tree.facts.git == ProjectFacts.GIT_USED and self._committed_count == self._file_and_link_count,
         )
+
+    @property
+    def _committed_count(self) -> int:
+        return len(self.tree.facts.tracked) - len(self.tree.facts.uncommitted)
+
+    @property
+    def _file_and_link_count(self) -> int:
+        return sum(entry.kind != ShippedEntry.KIND_FOLDER for entry in self.tree.entries)
 
     def close(self) -> None:
         """Discards the temporary layer file."""

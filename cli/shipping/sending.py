@@ -114,9 +114,9 @@ def resolve(files: AppFiles, project: LocalProject, app: control_pb2.AppSpec) ->
         is_known = any(volume in (name, slot_stem(name)) for name in existing)
         return files.compare(volume, tree) if is_known else []
 
-    deployed = (
-        Deployed(ask, {volume.name: volume.deployed for volume in reply.volumes}) if reply.protects_data else None
-    )
+    unmounted = {volume.name for volume in reply.volumes if volume.unmounted}
+    deployed_files = {volume.name: volume.deployed for volume in reply.volumes}
+    deployed = Deployed(ask, deployed_files, unmounted) if reply.protects_data else None
     try:
         return resolve_mounts(app, project.mounts, project.folder, existing, project.boundary, deployed, project.spec)
     except ShippingRefused as refusal:

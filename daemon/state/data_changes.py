@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from daemon.state import unused_data
@@ -18,6 +18,7 @@ from daemon.state.tasks import data_mounts, named_volumes
 from proto import control_pb2 as control
 from proto.objects_pb2 import App, Mount, Node, Origin, Service, ServiceSpec, Volume
 from proto.releases_pb2 import Loss
+from proto.shipped_pb2 import ShippedFiles
 from raft.store import Store
 from raft.view import unfiltered
 from spec.app import DEFAULT_TENANT
@@ -39,9 +40,13 @@ class _Data:
     filled: bool = False  # whether it may contain written data
     volumes: tuple[str, ...] = ()  # APP/NAME of each named volume
     anonymous: bool = False
+    files: ShippedFiles = field(default_factory=ShippedFiles)  # of the project, which it has or starts with
+    is_copy: bool = False  # it has only those files
+    is_part: bool = False  # it is a subpath of its volume
 
 
 _NOTHING = _Data((), "no volume")
+_PROJECT_KEY = (Mount.KIND_SHIPPED,)
 
 
 def data_warnings(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> list[str]:
@@ -217,11 +222,14 @@ class _Change:
     ) -> Iterator[Loss]:
         for target, before in sorted(old_mounts.items()):
             after = new_mounts.get(target, _NOTHING)
-            if not before.filled or before.key == after.key:
+            if before.key == after.key == _PROJECT_KEY and before.files.file_count and not after.files.file_count:
+                message = f"{after.files.source} is missing or empty here, so {target} loses all its files"
+                yield data_loss(service, target, message)
+            is_same_copy = before.is_copy and before.files.digest == after.files.digest
+            if not before.filled or before.key == after.key or is_same_copy:
                 continue
             self._reported_volumes.update(before.volumes)
-            empty_note = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
-            change = f"{target} changes from {before.description} to {after.description}{empty_note}"
+            change = f"{target} changes from {before.description} to {after.description}{self._start_note(after)}"
             if new_targets := [other for other, data in new_mounts.items() if data.key == before.key]:
                 # If the data are in an anonymous volume below the mount point, anonymous_changes.py gives the warning.
                 if not self._has_anonymous_volume_below(service, target):
@@ -229,6 +237,14 @@ class _Change:
             else:
                 message = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
                 yield data_loss(service, target, message)
+
+    @staticmethod
+    def _start_note(data: _Data) -> str:
+        if data.filled or not (data.volumes or data.anonymous):
+            return ""
+        return (
+            f", which starts with the files of {data.files.source}" if data.files.size_bytes else ", which starts empty"
+        )
 
     def _scale_down_warnings(self, before: Service, spec: ServiceSpec) -> Iterator[str]:
         if is_job(spec) or not (spec.replicas < before.spec.replicas or any(map(is_global, (spec, before.spec)))):
@@ -264,10 +280,9 @@ class _Change:
         ]:
             for name, target, data in added_mounts:
                 if data.volumes or data.filled or data.anonymous:
-                    empty_note = "" if data.filled else ", which starts empty"
                     yield (
-                        f"service {name}: {target} gets {data.description}{empty_note}; no service mounts the data in "
-                        + (_format_volume(unused_volumes))
+                        f"service {name}: {target} gets {data.description}{self._start_note(data)}; "
+                        f"no service mounts the data in {_format_volume(unused_volumes)}"
                     )
 
     def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
@@ -290,7 +305,9 @@ class _Change:
                 servers = sorted(option for option in mount.options if option.startswith(_SERVER_OPTIONS))
                 description = " ".join(["network volume", mount.source, *(f"({server})" for server in servers)])
                 return _Data((mount.kind, mount.source, *servers), description, filled=True)
-        return _Data((mount.kind,), "a tmpfs" if mount.kind == Mount.KIND_TMPFS else "files of the project")
+            case Mount.KIND_SHIPPED:
+                return _Data(_PROJECT_KEY, "files of the project", files=mount.shipped)
+        return _Data((mount.kind,), "a tmpfs")
 
     def _named_data(self, spec: ServiceSpec, mount: Mount) -> _Data:
         has_slot_volumes = has_own_volumes(spec)
@@ -304,12 +321,19 @@ class _Change:
             full_name(volume) if volume else f"{self._app}/{name}" for name, volume in volumes_by_name.items()
         )
         subpath = posixpath.normpath(mount.subpath)
+        existing = [volume for volume in volumes_by_name.values() if volume and volume.node_id and not volume.removing]
+        is_copy = all(volume.unchanged for volume in existing)
+        # Data that a deploy has brought are data too. The next deploy may come from a machine that lacks them.
+        has_brought_data = bool(existing and mount.shipped.size_bytes) and not mount.shipped.in_git
         description = _format_volume(volumes) + (" (one for each host)" if has_slot_volumes and is_global(spec) else "")
         return _Data(
             (mount.kind, mount.source if has_slot_volumes else volumes, has_slot_volumes and is_global(spec), subpath),
             f"{subpath} in {description}" if mount.subpath else description,
-            any(volume is not None and _has_data(volume) for volume in volumes_by_name.values()),
+            not is_copy or has_brought_data,
             volumes,
+            files=mount.shipped,
+            is_copy=is_copy,
+            is_part=subpath != ".",
         )
 
     def _volume(self, spec: ServiceSpec, name: str) -> Volume | None:
@@ -345,6 +369,8 @@ def _format_volume(names: Sequence[str]) -> str:
 def _how_to_copy(before: _Data, after: _Data) -> str:
     if not before.volumes or not after.volumes or after.filled or before.volumes[0] == after.volumes[0]:
         return ""
+    if before.is_part or after.is_part:  # an import takes the whole volume, and would put the files at the wrong path
+        return ". To bring them along, save them with `fairway cp` before the deploy, and copy them back afterwards"
     return (
         ". To bring them along, scale the service to 0 and run "
         f"`fairway volume export {before.volumes[0]} | fairway volume import {after.volumes[0]} --replace`"

@@ -7,6 +7,8 @@ import json
 import pytest
 
 from connection.failure import EXIT_WOULD_LOSE
+from proto.objects_pb2 import Volume
+from proto.shipped_pb2 import CheckShippedRequest
 from tests.simulated.lifecycle.app import service
 from tests.simulated.project_folders.copies import Copy, sqlite_file, write
 
@@ -213,3 +215,47 @@ def test_a_clone_is_not_advised_to_remove_the_apps_files(laptop):
     laptop.compose("./uploads:/uploads").write(UPLOADS).commit("uploads/.gitkeep").deploy()
     write(laptop.mounted("/uploads"), {"new.jpg": "upload"})
     assert "seed" not in laptop.clone().deploy().stderr
+
+
+@pytest.mark.parametrize("moved", ["./files/uploads:/uploads", "uploads:/uploads", "./uploads:/uploads:ro"])
+def test_data_that_only_a_deploy_has_brought_count_when_their_mount_changes(laptop, moved):
+    laptop.compose("./uploads:/uploads").write(UPLOADS).commit("uploads/.gitkeep").deploy()
+    laptop.cluster.sleep(20)
+    clone = laptop.clone().write({"files/uploads/.gitkeep": ""}).compose(moved, named={"uploads": {}})
+    stopped = clone.deploy("--stop-on-loss", ok=False)
+    assert stopped.returncode == EXIT_WOULD_LOSE and "changes from volume shop/folder.uploads" in stopped.stderr
+
+
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_a_folder_may_move_if_the_deploy_or_git_has_its_files(laptop, is_tracked):
+    laptop.compose("./conf:/conf").write({"conf/app.ini": "one"}).commit(*["conf"] * is_tracked).deploy()
+    laptop.cluster.sleep(20)
+    laptop.write({"conf/app.ini": None, "etc/app.ini": "two" if is_tracked else "one"}).compose("./etc:/conf")
+    laptop.deploy("--stop-on-loss")
+
+
+@pytest.mark.parametrize("was_writable", [False, True])
+def test_a_read_only_folder_that_is_missing_here_is_a_loss(laptop, was_writable):
+    if was_writable:
+        laptop.compose("./dist:/www").write({"dist/index.html": "first"}).deploy()
+    laptop.compose("./dist:/www:ro").write({"dist/index.html": "built"}).commit().deploy()
+    stopped = laptop.clone().deploy("--stop-on-loss", ok=False)
+    assert stopped.returncode == EXIT_WOULD_LOSE and "./dist is missing or empty here" in stopped.stderr
+
+
+def test_a_part_of_a_volume_is_not_to_be_copied_with_the_whole(laptop):
+    laptop.compose(".:/app", "./uploads:/uploads").write(UPLOADS).commit("uploads/.gitkeep").deploy()
+    write(laptop.mounted("/uploads"), {"new.jpg": "upload"})
+    laptop.cluster.sleep(20)
+    said = laptop.compose("./uploads:/uploads").deploy("--stop-on-loss", ok=False).stderr
+    assert "/uploads changes from uploads in volume" in said and "volume import" not in said
+
+
+def test_a_volume_that_is_being_removed_does_not_count_as_filled(laptop):
+    laptop.compose("./uploads:/uploads").write(UPLOADS).commit("uploads/.gitkeep").deploy()
+    cluster = laptop.cluster
+    write(laptop.mounted("/uploads"), {"new.jpg": "upload"})
+    removal = cluster.start("rm", "shop", "--volumes", "--yes")
+    cluster.wait(lambda: any(volume.removing for volume in cluster.store.table(Volume)), "the removal begins")
+    assert not cluster.call(cluster.control().CheckShipped, CheckShippedRequest(app="shop")).volumes
+    assert removal.result().returncode == 0

@@ -35,12 +35,19 @@ class ControlProjectFiles:
         # A request without an app is about the package of an upgrade. Only a copy that the caller has uploaded counts.
         scopes = app_scopes(store, call.tenant, request.app) if request.app else importer_of(call.access).scopes
         key = call.tenant, request.app
-        volumes = {volume.meta.name: volume for volume in store.table(objects.Volume).by("app", key)}
+        app_volumes = store.table(objects.Volume).by("app", key)
+        volumes = {volume.meta.name: volume for volume in app_volumes if not volume.removing}
         deployed = _deployed_files(store, key)
+        has_services = any(not service.removing for service in store.table(objects.Service).by("app", key))
         reply = shipped.CheckShippedReply(
             missing=[digest for digest in request.digests if image_of_digest(store, scopes, digest) is None],
             volumes=[
-                shipped.AppVolume(name=name, seeded=volumes[name].seeded, deployed=deployed.get(name, ()))
+                shipped.AppVolume(
+                    name=name,
+                    seeded=volumes[name].seeded,
+                    deployed=deployed.get(name, ()),
+                    unmounted=has_services and name not in deployed,
+                )
                 for name in sorted(volumes)
             ],
             protects_data=feature_level_of(store) >= DATA_SAFETY_LEVEL,
