@@ -95,12 +95,16 @@ def compare(data: Path, tree: ShippedTree) -> VolumeDifferences:
         return differences
     with opened_top(data) as root:
         record = _observe(root, stored, tree.facts.layout)
-        if tree.digest and tree.digest != stored.digest:
-            plan = _plan(root, record, tree)
+        plan = _plan(root, record, tree) if tree.digest else None
+        if plan is not None and tree.digest != stored.digest:
             differences.kept.extend(plan.update.kept)
             differences.change_count = len(plan.update.changes) + _changes_tracking(plan)
             differences.lost.extend(_lost_files(root, plan))
-    if stored.digest and (record.written, len(record.entries)) != (stored.written, len(stored.entries)):
+        elif plan is not None:  # nothing will be applied, but files may have stayed
+            differences.kept.extend(file for file in plan.update.kept if file.reason == KeptFile.REASON_NOT_REMOVED)
+    has_new_commits = plan is not None and _note_commits(record, plan.selection)
+    is_changed = has_new_commits or (record.written, len(record.entries)) != (stored.written, len(stored.entries))
+    if stored.digest and is_changed:
         with suppress(OSError):  # a full disk must not keep a deploy from learning what is there
             project_record.write(data, record)
     differences.record.CopyFrom(record)
@@ -203,6 +207,18 @@ def _plan(root: int, record: FolderRecord, tree: ShippedTree, mounted: Collectio
     )
     update.kept = sorted([*update.kept, *selection.kept], key=lambda file: file.path)
     return _Plan(record, selection, update, present)
+
+
+def _note_commits(record: FolderRecord, selection: Selection) -> bool:
+    """Marks, in place, the files that were committed after they were deployed. Returns whether there are any.
+
+    A deploy that changes no file is not applied, and a shallow clone cannot tell later that Git has them.
+    """
+    pairs = ((old, selection.after.get(old.path)) for old in record.entries if not old.committed)
+    committed = [old for old, new in pairs if new is not None and new.committed and same_content(old, new)]
+    for entry in committed:
+        entry.committed = True
+    return bool(committed)
 
 
 def _changes_tracking(plan: _Plan) -> bool:

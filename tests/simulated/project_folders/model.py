@@ -62,13 +62,15 @@ class Expected:
         follow = self.tracked | (tracked or set())
         self.tracked = (self.tracked if tracked is None else tracked) & project.keys()
         files = {**seen}
+        parts = [part for part in DATABASE if part in seen]
+        has_database = bool(parts) and (not self.merges or any(self.sent.get(part) != seen[part] for part in parts))
         for name in sorted(self.sent.keys() | project.keys()):
             old, new = self.sent.get(name), project.get(name)
             if name not in seen and new is None:
                 self.open |= {name} if self.is_written else set()
                 del self.sent[name]
             elif old != new:
-                row, applies = self._row(name, seen, project, name in follow)
+                row, applies = self._row(name, has_database, project, name in follow)
                 rows[row] += 1
                 if applies and seen.get(name) == old:
                     _put(files, name, new)
@@ -76,10 +78,8 @@ class Expected:
                     _put(self.sent, name, new)
         return files
 
-    def _row(self, name: str, seen: Files, project: Files, is_tracked: bool) -> tuple[str, bool]:
-        parts = [part for part in DATABASE if part in seen]
-        is_used = not self.merges or any(self.sent.get(part) != seen[part] for part in parts)
-        if self.is_written and name in DATABASE and parts and is_used:
+    def _row(self, name: str, has_database: bool, project: Files, is_tracked: bool) -> tuple[str, bool]:
+        if self.is_written and name in DATABASE and has_database:
             return "database", False
         if is_tracked or self.merges:
             return "tracked" if is_tracked else "seed", True

@@ -259,3 +259,17 @@ def test_a_volume_that_is_being_removed_does_not_count_as_filled(laptop):
     cluster.wait(lambda: any(volume.removing for volume in cluster.store.table(Volume)), "the removal begins")
     assert not cluster.call(cluster.control().CheckShipped, CheckShippedRequest(app="shop")).volumes
     assert removal.result().returncode == 0
+
+
+def test_a_file_that_was_committed_after_its_deploy_is_no_loss_for_a_shallow_clone(laptop):
+    laptop.compose("./site:/site").write({"site/a": "1", "site/b": "1"}).commit("site").deploy()
+    laptop.write({"site/b": "2"}).deploy()
+    laptop.commit().deploy()
+    laptop.write({"site/b": None}).commit().clone("--depth=1").deploy("--stop-on-loss")
+    assert laptop.seen("/site") == {"a": b"1"}
+
+
+def test_a_file_that_stays_is_named_by_a_repeated_deploy_too(laptop):
+    laptop.compose("./site:/site").write({"site/a": "1", "site/b": "1"}).commit("site/a").deploy()
+    laptop.write({"site/a": "2", "site/b": None})
+    assert all("keeps b, which ./site lacks" in laptop.deploy().stderr for _ in range(2))
