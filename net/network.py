@@ -28,6 +28,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.differences import add_counts
 from net.dns.answers import Answers
 from net.dns.forwarder import Upstream
+from net.dns.interim import LIFE_S_MAX, InterimServer
 from net.dns.resolv_conf import read_resolv_conf, search_domains, write_resolv_conf
 from net.dns.server import NameServer
 from net.dns_ports import PORT_BEHIND_RULES
@@ -100,6 +101,7 @@ class Network:
         self.ipv6_needs_changed = Signal()
         self.repair_count = 0  # how many checks recreated task interfaces, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
+        self._interim_dns = InterimServer(run_folder, GATEWAY_ADDRESS, PORT_BEHIND_RULES, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters, run_folder)
         self.path_mtu = PathMtu(self._probe_with_timeout, self._network_and_mtus, self._apply_path_mtus)
@@ -162,6 +164,11 @@ class Network:
             nursery.start_soon(self._log_policy_denials)
             nursery.start_soon(keep_running, "listening ports", self._watch_listeners)
             task_status.started()
+
+    async def hand_over_dns(self) -> None:
+        """Lets another process answer the DNS queries of this host's tasks until the next daemon does."""
+        if (desired := self._index.desired) is not None and desired.tasks:
+            await self._interim_dns.start(desired)
 
     @property
     def firewall_faults(self) -> Mapping[str, str]:
@@ -582,10 +589,13 @@ class Network:
         return cleaned + repaired
 
     async def _serve_at_gateway(self, server: NameServer) -> None:
+        if self._interim_dns.was_started():  # it knows the names, and this daemon does not yet
+            with trio.move_on_after(LIFE_S_MAX):
+                await self._applied.wait()
         while True:
             self._dns_restart_requested = trio.Event()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(server.serve, GATEWAY_ADDRESS)
+                nursery.start_soon(server.serve, GATEWAY_ADDRESS, self._interim_dns.end)
                 await self._dns_restart_requested.wait()
                 nursery.cancel_scope.cancel()
 

@@ -37,6 +37,8 @@ async def announce_shutdown(parts: Parts, lifecycle: DaemonLifecycle) -> None:
     stop = DaemonLife.STOP_DAEMON
     if await parts.machine.system.shuts_down():
         stop = DaemonLife.STOP_HOST_DRAINED if drain_ms_max and len(list(view.nodes)) > 1 else DaemonLife.STOP_HOST
+    else:
+        await parts.network.hand_over_dns()
     if view.cluster is None or view.cluster.feature_level < COMPOSE_LEVEL:
         if stop == DaemonLife.STOP_HOST_DRAINED:
             logger.warning("this host is not drained: that needs feature level %d", COMPOSE_LEVEL)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket as plain_socket
+from collections.abc import Callable
 
 import trio
 
@@ -34,13 +35,13 @@ class NameServer:
         self._counters = counters
         self._tcp = TcpService(answers, upstream, counters)
 
-    async def serve(self, address: str) -> None:
+    async def serve(self, address: str, on_bound: Callable[[], None] = lambda: None) -> None:
         """Serves at an address until cancelled. Logs socket errors and retries."""
         backoff = Backoff(_REBIND_SECONDS_FIRST, _REBIND_SECONDS_MAX)
         while True:
             started = trio.current_time()
             try:
-                await self._serve_once(address)
+                await self._serve_once(address, on_bound)
             except* OSError as group:
                 if trio.current_time() - started > _REBIND_SECONDS_MAX:
                     backoff.reset()
@@ -50,7 +51,7 @@ class NameServer:
                 )
             await trio.sleep(backoff.next())
 
-    async def _serve_once(self, address: str) -> None:
+    async def _serve_once(self, address: str, on_bound: Callable[[], None]) -> None:
         with (
             _open(plain_socket.SOCK_DGRAM, address, self._port) as datagrams,
             trio.socket.from_stdlib_socket(_open(plain_socket.SOCK_STREAM, address, self._port)) as listener,
@@ -58,6 +59,7 @@ class NameServer:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._tcp.run, listener)
                 nursery.start_soon(UdpService(datagrams, self._answers, self._upstream, self._counters).run)
+                on_bound()
 
 
 def _open(kind: int, address: str, port: int) -> plain_socket.socket:
@@ -65,6 +67,7 @@ def _open(kind: int, address: str, port: int) -> plain_socket.socket:
     socket = plain_socket.socket(plain_socket.AF_INET, kind)
     try:
         socket.setsockopt(plain_socket.SOL_IP, _IP_FREEBIND, 1)
+        socket.setsockopt(plain_socket.SOL_SOCKET, plain_socket.SO_REUSEPORT, 1)  # shared with net/dns/interim.py
         if kind == plain_socket.SOCK_STREAM:
             socket.setsockopt(plain_socket.SOL_SOCKET, plain_socket.SO_REUSEADDR, 1)
         else:

@@ -5,6 +5,7 @@ The thread waits only in the kernel. It hands queries that need an upstream serv
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import logging
@@ -129,9 +130,14 @@ class DatagramBatch:
 
 
 def wake(datagrams: socket.socket) -> None:
-    """Interrupts a `receive` in another thread. shutdown(2) wakes it, although it reports an error for UDP."""
+    """Ends a `receive` in another thread once it has read all queued datagrams.
+
+    Later ones go to another socket on the port, if there is one, since the kernel passes over a connected socket.
+    """
+    with contextlib.suppress(OSError):  # its address is gone
+        datagrams.connect(datagrams.getsockname())
     try:
-        datagrams.shutdown(socket.SHUT_RDWR)
+        datagrams.shutdown(socket.SHUT_RD)  # wakes the thread even if it reports an error
     except OSError as error:
         if error.errno != errno.ENOTCONN:
             raise
@@ -179,7 +185,8 @@ class UdpService:
         async with trio.open_nursery() as nursery:
 
             def forward(request: ForwardedQuery, sender: tuple[str, int]) -> None:
-                nursery.start_soon(self._forward, request, sender)
+                if not thread_ended.is_set():
+                    nursery.start_soon(self._forward, request, sender)
 
             def forward_in_trio(request: ForwardedQuery, sender: tuple[str, int]) -> None:
                 token.run_sync_soon(forward, request, sender)
@@ -200,6 +207,7 @@ class UdpService:
             finally:
                 wake(self._socket)
                 thread.join(STOP_SECONDS_MAX)
+                thread_ended.set()
             nursery.cancel_scope.cancel()
         if self._error is not None:
             raise self._error

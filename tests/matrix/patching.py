@@ -193,21 +193,18 @@ def patch_in_place(hosts: Patched) -> None:
     hosts.repository.add("fairway", "99")
     tasks = hosts.processes()
     journals = [hosts.unit(host, "systemd-journald", "MainPID") for host in hosts.hosts]
+    proxies = [hosts.shell(host, f"pgrep -n {PROXY_PROGRAM}") for host in hosts.hosts]
     for host in hosts.hosts:  # as dpkg replaces a library that the proxy uses too
         hosts.shell(host, "cd /usr/lib/*-linux-gnu && cp libm.so.6 new && mv new libm.so.6")
     assert hosts.scheduled_run("a library and containerd")["state"] == "done"
     assert (hosts.reboots, hosts.processes()) == ([], tasks)
     for package, version in (("libssl3", library), ("containerd", containerd), ("fairway", "90.1")):
         assert set(hosts.installed(package)) == {version}
-    for host, journal in zip(hosts.hosts, journals, strict=True):
+    for host, journal, proxy in zip(hosts.hosts, journals, proxies, strict=True):
+        assert hosts.shell(host, f"pgrep -n {PROXY_PROGRAM}") != proxy, "it still uses the old library"
+        assert "(deleted)" not in hosts.shell(host, f"grep lib /proc/{hosts.unit(host, 'fairwayd', 'MainPID')}/maps")
         assert EDIT in hosts.shell(host, f"cat /{CONFIG}")
         assert hosts.unit(host, "systemd-journald", "MainPID") != journal, "it still uses the old library"
-    host = hosts.hosts[0]
-    proxy = hosts.shell(host, newest_proxy := f"pgrep -n {PROXY_PROGRAM}")
-    hosts.shell(host, "systemctl restart fairwayd")
-    cluster = Cluster(hosts.lab, hosts.folder)
-    cluster.wait(lambda: hosts.shell(host, newest_proxy) != proxy, "a proxy with the new library runs")
-    hosts.wait_whole()
 
 
 def _offer_library(hosts: Patched) -> str:

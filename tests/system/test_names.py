@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -82,6 +83,26 @@ services:
     dns: [{first}]
     deploy: {{placement: {{constraints: ["node.hostname == host-1"]}}}}
   other: {{<<: *one, dns: [{second}]}}
+"""
+# With `dns`, a task asks only its own host. It prints a line for each lookup, and never repeats one.
+STEADY_ASKER = """
+services:
+  asker:
+    image: shop-api:1
+    init: true
+    dns: [192.0.2.1]
+    dns_opt: ["timeout:5", "attempts:1"]
+    deploy: {placement: {constraints: ["node.hostname == host-2"]}}
+    command:
+      - python3
+      - -uc
+      - |
+        import socket, time
+        while not time.sleep(0.05):
+            try:
+                print("found", socket.gethostbyname("asker"))
+            except OSError as error:
+                print("failed", error)
 """
 # Knows the address of printer.example and no other name; says that it listens, and then each name that it is asked for.
 NAME_SERVER = """
@@ -208,6 +229,24 @@ services:
     assert run_in_task(cluster, f"{app}/client", "wget", "-qO-", "http://host.docker.internal:18089/")
     traced = cluster.fairway("network", "trace", f"{app}/client", "host.docker.internal:18089")
     assert f"{app}/client.1 reaches host-" in traced.stdout
+
+
+def test_no_lookup_fails_while_the_daemon_restarts(cluster: Cluster, deployed: Deploy) -> None:
+    app = deployed(STEADY_ASKER)
+
+    def lookups() -> list[str]:
+        return re.findall("found|failed", cluster.fairway("logs", f"{app}/asker").stdout)
+
+    def has_interim_server() -> bool:
+        return "fairway-interim-dns" in cluster.lab.run_in("host-2", ["ps", "-eww", "-o", "args"]).stdout
+
+    cluster.wait(lambda: "found" in lookups(), "the task knows its name")
+    cluster.restart("host-2", signal.SIGTERM)
+    cluster.wait(lambda: not has_interim_server(), "the new daemon alone answers")
+    count = len(lookups())
+    cluster.wait(lambda: len(lookups()) > count + 5, "the task has asked it")
+    results = lookups()
+    assert "failed" not in results[results.index("found") :]
 
 
 def test_names_from_outside_are_asked_of_the_servers_that_a_service_chose(cluster: Cluster, deployed: Deploy) -> None:

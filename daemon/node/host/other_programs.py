@@ -12,6 +12,7 @@ from daemon.node.config.settings import metrics_port
 from daemon.node.host.listeners import THE_KERNEL, HostListeners
 from daemon.node.identity.address_pools import HOST_POOL, VIP_POOL, cut_off, network_text, partly_hidden
 from daemon.node.identity.network_settings import VXLAN_PORT
+from net.addresses import GATEWAY_ADDRESS
 from net.dns_ports import PORT_BEHIND_RULES
 from net.errors import KernelError
 from net.model import PROBE_PORT
@@ -111,7 +112,9 @@ def _taken_ports(config: Config, ports: Collection[tuple[str, int]]) -> tuple[st
     listeners = [
         listener
         for listener in listening("tcp") | listening("udp")
-        if (listener.protocol, listener.port) in ports and listener.inode not in own_inodes
+        if (listener.protocol, listener.port) in ports
+        and listener.inode not in own_inodes
+        and listener.address != GATEWAY_ADDRESS  # the interim name server
     ]
     described_listeners = HostListeners(config.containerd.cgroup_parent).describe(listeners)
     return tuple(

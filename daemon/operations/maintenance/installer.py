@@ -28,11 +28,11 @@ TRIES_MAX = 5  # attempts of a command that loses the race for a lock
 SYSTEMCTL_S_MAX = 120
 SOURCE_IS_DOWN = 20  # exit status: the patch succeeded, but a source without security updates was unreachable
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
-# Restarting these systemd services disturbs no task and no connection. That is not true of fairwayd, which answers the
-# DNS queries of tasks, nor of D-Bus, Docker, network managers, firewalls and whatever else an operator runs.
+# Restarting these systemd services disturbs no task and no connection. That is not true of D-Bus, Docker, network
+# managers, firewalls and whatever else an operator runs. A new fairwayd replaces its proxy if that has old libraries.
 RESTARTABLE_SERVICES = (
     *("ssh", "containerd", "cron", "rsyslog", "chrony"),
-    *("systemd-journald", "systemd-timesyncd", "systemd-udevd"),
+    *("systemd-journald", "systemd-timesyncd", "systemd-udevd", "fairwayd"),
 )
 _ENVIRONMENT = {
     "DEBIAN_FRONTEND": "noninteractive",

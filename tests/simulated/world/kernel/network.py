@@ -84,6 +84,9 @@ class SimulatedNetwork(Network):
         finally:
             self._stop_answering()
 
+    async def hand_over_dns(self) -> None:
+        """No interim name server is simulated."""
+
     def resolve(self, name: str, asker: str) -> list[str]:
         names = self._names._names
         found = names.resolve(name, TYPE_A, names.asker(asker or self._tunnel_address or GATEWAY_ADDRESS))
