@@ -16,13 +16,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from bench.fairway_side import IMAGE
 from bench.programs import output_of, wait
 from lab import cgroups, debian_packages
 from lab.layout import LabError
 from lab.oci_archive import RootFilesystem
 from lab.processes import ProcessIdentity, identify_process, namespace_pids
 
-IMAGE = "bench:1"
 START_SECONDS_MAX = 60.0
 REMOVAL_SECONDS_MAX = 120.0
 POLL_SECONDS = 0.05

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from bench.dockerd import IMAGE, POLL_SECONDS, START_SECONDS_MAX, Dockerd
+from bench.dockerd import POLL_SECONDS, START_SECONDS_MAX, Dockerd
+from bench.fairway_side import IMAGE
 from bench.programs import output_of, wait
 from lab import cgroups, conda_programs
 from lab.layout import LabError

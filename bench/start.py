@@ -16,8 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from bench import runc_limit
 from bench.bare_containerd import BareContainerd
 from bench.calm import wait_quiet
-from bench.dockerd import IMAGE as DOCKER_IMAGE
-from bench.fairway_side import FairwaySide
+from bench.fairway_side import IMAGE, FairwaySide
 from bench.process_cost import kernel_mb, pss_mb
 from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
@@ -108,7 +107,7 @@ def _wait(side: FairwaySide, count: int) -> None:
 def _docker_run(docker: Swarm) -> None:
     """Starts plain containers on Docker's default bridge, without a service."""
     with ThreadPoolExecutor(DOCKER_CALLERS) as callers:
-        list(callers.map(lambda _: docker.docker("run", "--detach", DOCKER_IMAGE, *COMMAND), range(COUNT)))
+        list(callers.map(lambda _: docker.docker("run", "--detach", IMAGE, *COMMAND), range(COUNT)))
 
 
 def _memory(pids: Callable[[], dict[str, list[int]]], start: Callable[[], None]) -> tuple[float, float]:

@@ -11,7 +11,8 @@ import urllib.parse
 from collections import Counter
 from collections.abc import Sequence
 
-from bench.dockerd import IMAGE, Dockerd
+from bench.dockerd import Dockerd
+from bench.fairway_side import IMAGE
 from lab.oci_archive import RootFilesystem
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
-from daemon.state.tasks.lifecycle import assigned, ended, wanted
+from daemon.state.tasks.lifecycle import alive, assigned
 from daemon.state.tasks.spec import spec_of
 from proto.objects_pb2 import Task
 
@@ -17,7 +17,7 @@ def fits_in_place_of_older(scheduler: Scheduler, candidate: Candidate, siblings:
     older = [
         task
         for task in siblings
-        if task.generation < candidate.task.generation and assigned(task) and wanted(task) and not ended(task)
+        if task.generation < candidate.task.generation and assigned(task) and alive(task)
         if candidate.node_id in ("", task.node_id)  # a global service's task is for one host
     ]
     if not older:
