@@ -36,6 +36,7 @@ BRIDGE_NETWORK = "bridge"
 SERVICES_MAX = 500
 # A single change to the cluster's state must hold all of an app's services, and their previous versions.
 APP_BYTES_MAX = 960 << 10
+_READ_BYTES_MAX = APP_BYTES_MAX * 3 // 2  # past this, the other services are not worth reading
 SERVICE_BYTES_MAX = 512 << 10  # limited because each task has a copy of the settings
 _TOP_KEYS = frozenset({"name", "services", "networks", "volumes", "configs", "secrets", EXTENSION})
 NAME_RULE = "use at most 63 lower-case letters, digits, - and _, with a letter or digit at both ends"
@@ -54,6 +55,11 @@ def part_name_problem(name: str) -> str:
     return (
         "" if _RESOURCE_NAME.fullmatch(name) else f"{name!r} is not a name (letters, digits, _, . and -, at most 127)"
     )
+
+
+def service_count_problem(count: int) -> str:
+    """Returns why an app cannot have so many services, or "" if it can."""
+    return f"has {count} services; the limit is {SERVICES_MAX}" if count > SERVICES_MAX else ""
 
 
 def _read_external(value: Any, resource: Any, at: KeyPath) -> None:
@@ -220,9 +226,13 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
             if not resource.external and resource.shared_name == f"{app.name}_{name}":
                 resource.ClearField("shared_name")  # this is the default name
     services = entries(data.get("services"), root["services"])
+    size = 0
     for name, definition in services.items():
         key_path = root["services"][name]
         read_service(definition, app.services[name], key_path)
+        if (size := size + app.services[name].ByteSize()) > _READ_BYTES_MAX:
+            _refuse_size(f"over {_READ_BYTES_MAX >> 10}", root)
+            return app
         if not app.services[name].container.image and "build" in _given_keys(definition):
             app.services[name].container.image = f"{app.name}-{name}"
         labels = entries(entries(definition, key_path).get("deploy"), key_path["deploy"]).get("labels")
@@ -305,8 +315,8 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
             root[key].refuse(f"{name!r} cannot be the name of the {'app' if key == 'name' else key}: {NAME_RULE}")
     if not app.services:
         root["services"].refuse("has no services")
-    if len(app.services) > SERVICES_MAX:
-        root["services"].refuse(f"has {len(app.services)} services; the limit is {SERVICES_MAX}")
+    if problem := service_count_problem(len(app.services)):
+        root["services"].refuse(problem)
         return findings.problems
     route_count = sum(len(route.hosts) or 1 for spec in app.services.values() for route in spec.http.routes)
     if route_count > CLUSTER_ROUTES_MAX:
@@ -330,14 +340,18 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
                 f"has {size >> 10} KiB of settings; the limit is {SERVICE_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
             )
     if (size := app.ByteSize()) > APP_BYTES_MAX:
-        root["services"].refuse(
-            f"have {size >> 10} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
-        )
+        _refuse_size(str(size >> 10), root)
     check_volume_users(app, root["services"])
     _check_ports(app, root["services"])
     check_routes_together(app, root["services"])
     _check_cycles(app, root["services"])
     return findings.problems
+
+
+def _refuse_size(kibibytes: str, root: KeyPath) -> None:
+    root["services"].refuse(
+        f"have {kibibytes} KiB of settings together; the limit is {APP_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
+    )
 
 
 def _check_ports(app: control.AppSpec, at: KeyPath) -> None:

@@ -7,6 +7,7 @@ no tasks. `at` is the key being checked, and collects its errors.
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from typing import Any
 
 from proto import objects_pb2 as objects
@@ -133,19 +134,24 @@ def _parse_port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
 
 def _read_expose(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads `expose`: ports that are load-balanced on the service's virtual IP but not published."""
+    known_targets: dict[str, set[int]] = defaultdict(set)
+    for port in spec.ports:
+        known_targets[port.protocol].add(port.target)
     for key_path, entry in elements(value, at):
+        if len(spec.ports) > PORTS_MAX:
+            key_path.refuse(f"is beyond the limit of {PORTS_MAX} ports")
+            return
         text, slash, protocol = text_of(entry).partition("/")
         protocol = protocol.lower() if slash else "tcp"
-        existing_ports = {(port.protocol, port.target) for port in spec.ports}
         try:
             targets = port_range(text)
         except ValueError as error:
             key_path.refuse(str(error))
             continue
-        for target in targets:
-            if (protocol, target) not in existing_ports:
-                key_path.became("ports", len(spec.ports))
-                spec.ports.add(protocol=protocol, target=target)
+        for target in sorted(set(targets) - known_targets[protocol]):
+            known_targets[protocol].add(target)
+            key_path.became("ports", len(spec.ports))
+            spec.ports.add(protocol=protocol, target=target)
 
 
 def port_range(text: str) -> list[int]:

@@ -77,7 +77,10 @@ class Table:
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
         """Reads `value` from the file into `message`, in table order. Rejects unknown keys."""
         self._refuse_unknown(self._keys, value, at, "")
+        given = value if isinstance(value, dict) else {}
         for field in self._readers:
+            if not field.also and field.path[0] not in given:
+                continue
             keys = (field.key, *field.also)
             settings = [(key, setting) for key in keys if (setting := _value_at(value, key.split("."))) is not None]
             if settings:

@@ -1,4 +1,4 @@
-"""Limits how far a project expands through aliases, variables, port ranges, `extends` and `include`.
+"""Limits how far a project expands through aliases, variables, short forms, `extends` and `include`.
 
 A few lines can expand to a billion values, so the size of the files says little about the cost of reading them.
 """

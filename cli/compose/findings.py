@@ -8,7 +8,7 @@ from __future__ import annotations
 from cli.boundary import TOKEN_VARIABLES, Boundary, Forbidden
 from cli.compose.expansion import Size
 from cli.compose.problems import ComposeRefused, Problem, render
-from cli.compose.tree import Path, Place, format_key_path
+from cli.compose.tree import Node, Path, Place, all_nodes, format_key_path
 
 
 class Findings:
@@ -51,6 +51,11 @@ class Findings:
         if excess := self._size.excess:
             self.refuse(place, (), f"the project grows to {excess}, with all that it repeats")
             self.raise_any()
+
+    def counted(self, long_form: Node) -> Node:
+        """Adds what a short form stands for to the size of the project, and returns it. Raises ComposeRefused."""
+        self.count(Size(sum(1 for _ in all_nodes(long_form))), long_form.place)
+        return long_form
 
     def may_read(self, file: str, place: Place, path: Path) -> bool:
         """Returns whether the project may read the file, and records an error if not."""

@@ -18,9 +18,9 @@ _CONTAINER_PREFIX = "container:"
 _NAMESPACES = ("network_mode", "ipc", "pid", "uts", "cgroup")
 
 
-def with_defaults(root: Node, name: str) -> Node:
+def with_defaults(root: Node, name: str, findings: Findings) -> Node:
     """Fills in the defaults of the project `name`, for the services of all profiles."""
-    services = {key: _service_with_defaults(service) for key, service in root.entries("services").items()}
+    services = {key: _service_with_defaults(service, findings) for key, service in root.entries("services").items()}
     networks = root.entries("networks")
     for service in services.values():
         default_network = service.entries("networks").get("default")
@@ -52,7 +52,7 @@ def _with_default_name(definition: Node, key: str, project: str) -> Node:
     return definition.with_entries({"name": text_node(key if is_external else f"{project}_{key}", definition.place)})
 
 
-def _service_with_defaults(service: Node) -> Node:
+def _service_with_defaults(service: Node, findings: Findings) -> Node:
     if service.value is None:
         service = Node({}, service.place)
     defaults: dict[str, Node] = {}
@@ -71,7 +71,7 @@ def _service_with_defaults(service: Node) -> Node:
     secrets = service.get("secrets")
     if secrets is not None:
         defaults["secrets"] = Node([_secret_with_target(secret) for secret in secrets.value], secrets.place)
-    implied_dependencies = _implied_dependencies(service)
+    implied_dependencies = {name: findings.counted(node) for name, node in _implied_dependencies(service).items()}
     if implied_dependencies:
         declared_dependencies = service.entries("depends_on")
         place = service.value["depends_on"].place if declared_dependencies else service.place

@@ -161,7 +161,7 @@ def _model(files: Sequence[File], found_files: finding.FoundFiles, choices: Choi
     findings.raise_any()
     assert root is not None
     profiles = _profiles(choices, variables)
-    root = implied.with_defaults(root, name)
+    root = implied.with_defaults(root, name, findings)
     enabled_services = (service for key, service in root.entries("services").items() if key in choices.enabled)
     profiles = profiles.union(*(_profile_names(service.get("profiles")) for service in enabled_services))
     disabled, tree = _canonical_tree(root, profiles, choices, variables, findings)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from operator import attrgetter
 
 PROBLEMS_SHOWN_MAX = 50
 # A message that begins with one of these verbs has the key path as its subject, so no colon separates them.
@@ -48,7 +49,7 @@ class ComposeRefused(Exception):
 
     def __init__(self, file: str, problems: list[Problem]) -> None:
         self.file = file
-        self.problems = sorted(set(problems), key=lambda problem: (problem.file, problem))
+        self.problems = sorted(set(problems), key=attrgetter("file", "line", "path", "message"))
         lines = [render(file, problem) for problem in self.problems[:PROBLEMS_SHOWN_MAX]]
         omitted_count = len(self.problems) - len(lines)
         if omitted_count > 0:

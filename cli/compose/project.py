@@ -19,7 +19,7 @@ from cli.compose.tree import all_nodes, format_key_path, nearest
 from cli.shipping.modes import LocalMount
 from cli.shipping.mounts import LocalProject
 from proto import control_pb2
-from spec.app import check_app, read_app
+from spec.app import check_app, read_app, service_count_problem
 from spec.problems import Diagnostics, Problem
 
 __all__ = ["Choices", "Project", "load", "parse", "validate"]
@@ -94,6 +94,8 @@ def _new_diagnostics(compose_model: Model) -> Diagnostics:
 
 
 def _project(compose_model: Model, diagnostics: Diagnostics | None = None, *, picks_ports: bool = False) -> Project:
+    if too_many := service_count_problem(len(compose_model.tree.entries("services"))):
+        compose_model.refuse([(("services",), too_many)])  # at once, since each costs time
     compose_model = with_routes(compose_model)
     diagnostics = diagnostics or _new_diagnostics(compose_model)
     diagnostics.picks_ports = picks_ports

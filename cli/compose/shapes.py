@@ -372,7 +372,7 @@ class Record(Shape):
         long_form = text and self.short(reading, text, path)
         if long_form is None:
             return None
-        return self.read(reading.without_interpolation, long_form, path)
+        return self.read(reading.without_interpolation, reading.findings.counted(long_form), path)
 
     def merged(self, old: Node, new: Node) -> Node:
         if self.replaces or not (old.is_mapping and new.is_mapping):
@@ -415,7 +415,7 @@ class NamedMapping(Shape):
             for index, child in enumerate(node.value):
                 text = _TEXT.read(reading, child, (*path, index))
                 if text is not None:
-                    entries[text.value] = self.listed(text.place)
+                    entries[text.value] = reading.findings.counted(self.listed(text.place))
         else:
             reading.refuse(node, path, "must be a mapping" if self.listed is None else "must be a list or a mapping")
             return None

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from cli.compose import short_forms
-from cli.compose.expansion import Size
 from cli.compose.reading import Reading
 from cli.compose.shapes import (
     INTEGER,
@@ -72,8 +71,7 @@ class Ports(Listed):
         except ValueError as error:
             reading.refuse(text, path, str(error))
             return []
-        reading.findings.count(Size(sum(len(port) + 1 for port in ports[1:])), text.place)
-        return [node_of(port, text.place) for port in ports]
+        return [reading.findings.counted(node_of(port, text.place)) for port in ports]
 
 
 def port_identity(node: Node) -> str:

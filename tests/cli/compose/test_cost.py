@@ -36,6 +36,12 @@ PROJECTS = {
         "compose.yaml": WEB + lines("  s#: {image: web, env_file: a.env}", 400),
     },
     "port ranges": {"compose.yaml": f"{WEB}    ports:\n" + lines("    - 1000-1999:1000-1999", 20_000)},
+    **{
+        f"short {key}": {
+            "compose.yaml": f"x-a: &a\n{lines(form, 900)}{WEB}" + lines(f"  s#: {{image: a, {key}: *a}}", 490)
+        }
+        for key, form in {"ports": "- '1#'", "volumes": "- /a#:/b#", "depends_on": "- s#", "links": "- s#"}.items()
+    },
     "includes": {
         "compose.yaml": "include: [0.yaml]",
         **{f"{n}.yaml": f"include: [{f'{n + 1}.yaml,' * 10}]" for n in range(9)},
@@ -50,6 +56,19 @@ def test_a_project_that_multiplies_itself_is_refused(tmp_path: Path, name: str) 
         (tmp_path / file).write_text(text)
     with capped(name), pytest.raises(ComposeRefused, match="more than"):
         project.load([tmp_path / "compose.yaml"], {})
+
+
+def test_exposed_ranges_are_not_expanded_past_the_limit(tmp_path: Path) -> None:
+    text = f"{WEB}    expose:\n" + lines("    - 1-1000/p#")
+    with capped("expose"), pytest.raises(ComposeRefused, match=r"expose\[2\] is beyond the limit of 1000 ports"):
+        project.parse(text, "compose.yaml", tmp_path, {})
+
+
+def test_services_are_not_read_far_past_the_size_of_an_app(tmp_path: Path) -> None:
+    text = f"x-a: &a {LONG[:60_000]}\nservices:\n" + lines("  s#: {image: a, labels: {a: *a}}", 490) + "  last: {a: 1}"
+    with pytest.raises(ComposeRefused, match="have over 1440 KiB of settings together") as refused:
+        project.parse(text, "compose.yaml", tmp_path, {})
+    assert "last.a" not in str(refused.value)
 
 
 def test_many_unknown_keys_are_reported_quickly(tmp_path: Path) -> None:

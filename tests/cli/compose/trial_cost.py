@@ -40,6 +40,24 @@ FORMS = [
     (WEB + "networks:\n", "  n#~: {}"),
     ("", "---\n" + WEB),
 ]
+# A key, and an entry of a list that many services share under it.
+SHARED = [
+    ("ports", "'1#'"),
+    ("ports", "127.0.0.1:1#:80/udp"),
+    ("expose", "1#"),
+    ("expose", "1#-1999"),
+    ("volumes", "/a#:/b#:ro"),
+    ("volumes", "./a#:/b#"),
+    ("environment", "A#=b"),
+    ("labels", "traefik.http.routers.r#.rule=Host(`h#.test`)"),
+    ("depends_on", "s#"),
+    ("links", "s#"),
+    ("networks", "n#"),
+    ("secrets", "s#"),
+    ("devices", "/dev/a#:/dev/b#"),
+    ("extra_hosts", "h#:192.0.2.1"),
+    ("tmpfs", "/t#:size=1m"),
+]
 
 
 def _seeds() -> range:
@@ -47,7 +65,16 @@ def _seeds() -> range:
     return range(int(first), int(last or first) + 1)
 
 
+def _small_text(choices: random.Random) -> str:
+    key, entry = choices.choice(SHARED)
+    entries = "".join(f"- {entry.replace('#', str(number))}\n" for number in range(choices.randint(1, 1000)))
+    services = (f"  s{number}: {{image: web, {key}: *list}}\n" for number in range(499 >> choices.randrange(4)))
+    return f"x-list: &list\n{entries}{WEB}{''.join(services)}"
+
+
 def _text(choices: random.Random) -> str:
+    if choices.random() < 0.5:
+        return _small_text(choices)
     heading, line = choices.choice(FORMS)
     line = line.replace("~", "a" * choices.choice((0, 10, 1000)))
     size = FILE_BYTES_MAX >> choices.randrange(8)
