@@ -63,6 +63,13 @@ def tracked_files(folder: Path) -> TrackedFiles | None:
     return TrackedFiles(tracked, {path for path in tracked if is_within(path, changed)})
 
 
+def ignored_files(folder: Path, paths: Collection[bytes]) -> list[bytes]:
+    """Returns those of the paths that Git ignores. They need not exist."""
+    given = b"".join(b"./%s\0" % path for path in paths)  # a leading colon would have a meaning
+    output = _output(folder, "check-ignore", "--no-index", "--stdin", "-z", given=given) if given else None
+    return [path.removeprefix(b"./") for path in (output or b"").split(b"\0") if path]
+
+
 def known_objects(folder: Path, ids: Collection[str]) -> set[str]:
     """Returns the ids of the objects that this clone has."""
     asked = "".join(f"{each}\n" for each in ids if re.fullmatch(r"[0-9a-f]{40}", each)).encode()

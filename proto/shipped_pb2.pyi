@@ -230,6 +230,7 @@ class ProjectFacts(_message.Message):
     MERGES_FIELD_NUMBER: _builtins.int
     LAYOUT_FIELD_NUMBER: _builtins.int
     WITHHELD_FIELD_NUMBER: _builtins.int
+    IGNORED_FIELD_NUMBER: _builtins.int
     git: Global___ProjectFacts.Git.ValueType
     merges: _builtins.bool
     """the Compose file says `seed`"""
@@ -247,6 +248,10 @@ class ProjectFacts(_message.Message):
     def withheld(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """mounted folders whose untracked files were not sent"""
 
+    @_builtins.property
+    def ignored(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """tracked at the last deploy, and missing here since Git now ignores them"""
+
     def __init__(
         self,
         *,
@@ -256,10 +261,11 @@ class ProjectFacts(_message.Message):
         merges: _builtins.bool = ...,
         layout: Global___FolderLayout | None = ...,
         withheld: _abc.Iterable[_builtins.bytes] | None = ...,
+        ignored: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["git", b"git", "layout", b"layout", "merges", b"merges", "tracked", b"tracked", "uncommitted", b"uncommitted", "withheld", b"withheld"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["git", b"git", "ignored", b"ignored", "layout", b"layout", "merges", b"merges", "tracked", b"tracked", "uncommitted", b"uncommitted", "withheld", b"withheld"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -274,6 +280,9 @@ class FolderLayout(_message.Message):
     FOLDERS_FIELD_NUMBER: _builtins.int
     MOUNT_POINTS_FIELD_NUMBER: _builtins.int
     HIDDEN_FIELD_NUMBER: _builtins.int
+    ONLY_FOLDERS_FIELD_NUMBER: _builtins.int
+    only_folders: _builtins.bool
+    """no service mounts the top any more"""
     @_builtins.property
     def folders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """mounted by themselves; the app may write to one and not to another"""
@@ -292,10 +301,11 @@ class FolderLayout(_message.Message):
         folders: _abc.Iterable[_builtins.bytes] | None = ...,
         mount_points: _abc.Iterable[_builtins.bytes] | None = ...,
         hidden: _abc.Iterable[_builtins.bytes] | None = ...,
+        only_folders: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "hidden", b"hidden", "mount_points", b"mount_points"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "hidden", b"hidden", "mount_points", b"mount_points", "only_folders", b"only_folders"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,6 +1,6 @@
 """Decides which of a project's files may reach a volume, and which of the volume's may go. Pure.
 
-    a file that Git tracks, or did at the last deploy       follows the project
+    a file that Git tracks, or did at the last deploy       follows the project, unless Git now ignores it
     any other, while the app has not written to its folder  is added and updated; only a project without Git removes it
     any other                                               is left alone
 
@@ -15,7 +15,7 @@ from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from proto.formats.project_folders import is_in_bytecode_folder, mounted_folder_of, parents_of
+from proto.formats.project_folders import is_in_bytecode_folder, leads_into, mounted_folder_of, parents_of
 from proto.shipped_pb2 import FolderRecord, KeptFile, ProjectFacts, ShippedEntry, ShippedTree
 from storage.project_sync_plan import Entries, entries_of, is_half_written, same_content
 
@@ -46,7 +46,10 @@ class Selection:
 def select(record: FolderRecord, tree: ShippedTree, present: Entries, databases: KnownDatabases) -> Selection:
     """`present` has the volume's entries at the paths that `paths_to_read` names."""
     rules = _Rules(record, tree)
-    old_entries = entries_of(record)
+    old_entries = dict(entries_of(record))
+    for path in old_entries.keys() & {*tree.facts.ignored}:  # `git rm --cached` does not mean that it should go
+        old_entries[path] = deepcopy(old_entries[path])
+        old_entries[path].tracked = False
     new_entries = {path: rules.with_flags(entry, old_entries.get(path)) for path, entry in entries_of(tree).items()}
     selection = Selection()
     for path in sorted(old_entries.keys() | new_entries.keys()):
@@ -131,6 +134,8 @@ class _Rules:
     def is_not_sent(self, old: ShippedEntry) -> bool:
         """Returns whether the project may have this file although the deploy does not."""
         if any(parent in self._hidden for parent in parents_of(old.path)):
+            return True
+        if self._facts.layout.only_folders and not leads_into(old.path, self._facts.layout.folders):
             return True
         return not old.tracked and (self._record.imported or self._folder_of(old.path) in self._withheld)
 

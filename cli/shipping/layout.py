@@ -38,6 +38,7 @@ def layout_of(views: Sequence[View]) -> FolderLayout:
         folders=sorted({view.part for view in views} - {b""}),
         mount_points=sorted(mount_points),
         hidden=sorted(path for path in mount_points if not is_seen(path)),
+        only_folders=all(view.part for view in views),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import os
+import posixpath
 import stat
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -38,6 +39,11 @@ class LocalMount:
     choice: Choice | None = None  # if None, it is chosen from what exists at the path
     key: str = ""  # "compose.yaml:7: services.web.volumes[0]", for messages
 
+    @property
+    def is_earlier(self) -> bool:
+        """Returns whether no service has this mount any more (earlier_mounts.py)."""
+        return not self.service
+
 
 class PathState(enum.Enum):
     MISSING = "missing"
@@ -57,53 +63,72 @@ class MountModes:
         project: Path,
         existing_volumes: Mapping[str, bool],
         unmounted_volumes: Collection[str],
+        earlier_mounts: Sequence[LocalMount] = (),
     ) -> None:
+        """`earlier_mounts` stand for paths that the file no longer mounts, but whose volumes hold what it does."""
         self._unmounted_volumes = unmounted_volumes
         self._mounts = mounts
+        self._earlier_mounts = {mount.path: mount for mount in earlier_mounts}
         self._project = project
         self._existing_volumes = existing_volumes
         self.specs = {name: deepcopy(app.services[name]) for name in {mount.service for mount in mounts}}  # unresolved
         self.by_path = defaultdict[Path, list[LocalMount]](list)
-        for mount in mounts:
+        for mount in (*mounts, *earlier_mounts):
             self.by_path[mount.path].append(mount)
         self.states = {path: _path_state(path) for path in self.by_path}
         self._choices = {mount: self._choose(mount) for mount in mounts}
+        for mount in earlier_mounts:
+            has_files = self.states[mount.path] in (PathState.FOLDER, PathState.FILE)
+            follows = existing_volumes.get(self.volume_name(mount)) and has_files
+            self._choices[mount] = Choice.SEED if follows else Choice.DATA
         self.nested = self._find_nested()
-        self.views = self._find_views()
+        self._views = self._find_views()
 
     def choice_of(self, mount: LocalMount) -> Choice:
         return self._choices[mount]
 
-    def _find_views(self) -> dict[Path, list[View]]:
-        """Returns, for each path, the mounts that show it or a part of it."""
-        views = defaultdict[Path, list[View]](list)
+    def views_of(self, mount: LocalMount) -> list[View]:
+        """Returns the mounts that show this one's path, or a part of it, from the same files."""
+        return self._views[_source_of(mount)]
+
+    def _find_views(self) -> dict[tuple[Path, bool], list[View]]:
+        views = defaultdict[tuple[Path, bool], list[View]](list)
         for mount in self._mounts:
             container = self.specs[mount.service].container
-            added_mounts = [*self.nested.get(mount.path, ())] if mount.choice is None else ()
+            added_mounts = [*self.nested.get(mount.path, ())] if mount.choice is None else []
             view = View(mount.service, container, container.mounts[mount.index].target, b"", added_mounts)
-            views[mount.path].append(view)
+            views[_source_of(mount)].append(view)
             if self.choice_of(mount) is not Choice.SHIP and (outer := self.containing_mount(mount)) is not None:
-                views[outer.path].append(replace(view, part=as_bytes(mount.path.relative_to(outer.path))))
+                views[_source_of(outer)].append(replace(view, part=as_bytes(mount.path.relative_to(outer.path))))
+            for path in added_mounts:
+                if (inner := self.nested[mount.path][path]).is_earlier:
+                    target = posixpath.join(view.target, *path.parts)
+                    views[_source_of(inner)].append(View(mount.service, container, target))
         return views
 
     def _find_nested(self) -> dict[Path, dict[Path, LocalMount]]:
-        """Returns, for each mounted folder, the paths within it that have volumes of their own."""
+        """Returns, for each mounted folder, the paths within it that are in other volumes."""
         nested_mounts = defaultdict[Path, dict[Path, LocalMount]](dict)
-        for mount in self._mounts:
-            if self.choice_of(mount) is not Choice.SHIP and self.containing_mount(mount) is None:
-                for outer in filter(self.by_path.__contains__, mount.path.parents):
-                    nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
+        outer_choices = {mount.path: self.choice_of(mount) for mount in self._mounts}
+        for mount in (*self._mounts, *self._earlier_mounts.values()):
+            if self.choice_of(mount) is not Choice.SHIP:
+                holder = self.containing_mount(mount)
+                for outer in filter(outer_choices.__contains__, mount.path.parents):
+                    if holder is None or (holder.is_earlier and outer_choices[outer] is Choice.SHIP):
+                        nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
         return nested_mounts
 
     def containing_mount(self, local_mount: LocalMount) -> LocalMount | None:
         """Returns the mount of a parent folder whose volume contains this path, if any."""
-        parent_mount = self._parent_mount(local_mount) if local_mount.choice is None else None
         needs_own_volume = self.volume_name(local_mount) in self._existing_volumes or self.is_file(local_mount)
-        return (
-            parent_mount
-            if parent_mount is not None and not needs_own_volume and self.choice_of(parent_mount) is not Choice.SHIP
-            else None
-        )
+        if needs_own_volume or local_mount.choice is not None:
+            return None
+        earlier_parents = filter(None, map(self._earlier_mounts.get, local_mount.path.parents))
+        parents = filter(None, (self._parent_mount(local_mount), *earlier_parents))
+        parent_mount = max(parents, key=lambda parent: len(parent.path.parts), default=None)
+        if parent_mount is None or self.choice_of(parent_mount) is Choice.SHIP:
+            return None
+        return self.containing_mount(parent_mount) or parent_mount
 
     def mount_points(self, outer: LocalMount) -> list[Path]:
         return [path for path, inner in self.nested.get(outer.path, {}).items() if not self.is_file(inner)]
@@ -158,6 +183,11 @@ class MountModes:
     def volume_name(self, local_mount: LocalMount) -> str:
         """Returns the name of the volume that replaces the path."""
         return volume_name(local_mount.path, local_mount.written, self._project, file=self.is_file(local_mount))
+
+
+def _source_of(mount: LocalMount) -> tuple[Path, bool]:
+    """A folder that has become read-only is shipped, while its writable parts stay in its earlier volume."""
+    return mount.path, mount.is_earlier
 
 
 def _path_state(path: Path) -> PathState:

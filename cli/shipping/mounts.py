@@ -7,22 +7,22 @@ as its content.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from cli.boundary import Boundary
 from cli.printing import humanize
 from cli.shipping import seed_messages
+from cli.shipping.earlier_mounts import Deployed, earlier_mounts
 from cli.shipping.layout import layout_of
 from cli.shipping.modes import Choice, LocalMount, MountModes, PathState
 from cli.shipping.owners import owner_for, owner_of_empty
 from cli.shipping.packing import PackedFiles, TooLarge, pack, pack_empty_file, pack_empty_folder
 from cli.shipping.scanning import CannotPack, NotReadable
-from cli.shipping.seeding import Ask, Seed, SeededFolder, Seeder, TooManyFiles
+from cli.shipping.seeding import Seed, SeededFolder, Seeder, TooManyFiles
 from proto import control_pb2, objects_pb2
 from proto.formats.shipped_files import APP_BYTES_MAX, APP_FILES_MAX
-from proto.shipped_pb2 import ShippedFiles
 from spec.formatting import names_text
 
 MOUNTS_SHOWN = 3
@@ -37,15 +37,6 @@ class LocalProject:
     mounts: Sequence[LocalMount]
     folder: Path
     boundary: Boundary
-
-
-@dataclass(frozen=True)
-class Deployed:
-    """Gives access to an app's volumes in a cluster whose hosts tell project files from data."""
-
-    ask: Ask
-    files: Mapping[str, Sequence[ShippedFiles]]  # by volume: what the app mounts it with now
-    unmounted: Collection[str] = ()  # volumes that earlier versions of the app have left
 
 
 @dataclass
@@ -118,7 +109,9 @@ class _MountResolver:
         boundary: Boundary,
         deployed: Deployed | None,
     ) -> None:
-        self._modes = MountModes(whole_app, mounts, project, existing_volumes, deployed.unmounted if deployed else ())
+        earlier = earlier_mounts(mounts, project, existing_volumes, deployed) if deployed else ()
+        unmounted = deployed.unmounted if deployed else ()
+        self._modes = MountModes(whole_app, mounts, project, existing_volumes, unmounted, earlier)
         self._deployed = deployed
         self._seeder = Seeder(project, deployed.ask) if deployed is not None else None
         self._boundary = boundary
@@ -180,7 +173,8 @@ class _MountResolver:
                     nested_mount = mounts.add(
                         kind=objects_pb2.Mount.KIND_VOLUME, target=str(target), read_only=mount.read_only
                     )
-                    self._use_volume(inner, nested_mount)
+                    if not self._use_part(inner, nested_mount):
+                        self._use_volume(inner, nested_mount)
                     yield f"; {path.as_posix()} is volume {nested_mount.source}"
 
     def _apply(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
@@ -189,10 +183,7 @@ class _MountResolver:
         if self._modes.choice_of(local_mount) is Choice.SHIP:
             return self._ship(local_mount, mount)
         mount.kind = objects_pb2.Mount.KIND_VOLUME
-        if (parent_mount := self._modes.containing_mount(local_mount)) is not None:
-            self._use_volume(parent_mount, mount)
-            mount.subpath = local_mount.path.relative_to(parent_mount.path).as_posix()
-            mount.make_subpath = True
+        if self._use_part(local_mount, mount):
             return f"{mount.subpath} in volume {mount.source}"
         self._use_volume(local_mount, mount)
         is_plain_folder = local_mount.choice is None and not self._modes.is_file(local_mount)
@@ -214,6 +205,14 @@ class _MountResolver:
             and _looks_like_file(mount.target)
         ):
             self._missing_files.setdefault(local_mount.written, []).append(local_mount.service)
+
+    def _use_part(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> bool:
+        """Points `mount` into the volume of a folder above the path. Returns False if the path has its own."""
+        if (parent_mount := self._modes.containing_mount(local_mount)) is not None:
+            self._use_volume(parent_mount, mount)
+            mount.subpath = local_mount.path.relative_to(parent_mount.path).as_posix()
+            mount.make_subpath = True
+        return parent_mount is not None
 
     def _use_volume(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> None:
         """Points `mount` at the path's volume, with the files that it starts with and follows."""
@@ -237,7 +236,7 @@ class _MountResolver:
             mount.shipped.CopyFrom(files)
             mount.shipped.source = local_mount.written
         if files is not None and self._deployed is not None:
-            containers = (view.container for view in self._modes.views[local_mount.path])
+            containers = (view.container for view in self._modes.views_of(local_mount))
             if (owner := owner_for(containers, self._deployed.files.get(mount.source, ()), owner)) is not None:
                 mount.shipped.owner.CopyFrom(owner)
 
@@ -278,7 +277,7 @@ class _MountResolver:
             return None
 
     def _seeded_folder(self, local_mount: LocalMount, volume: str) -> SeededFolder:
-        views = self._modes.views[local_mount.path]
+        views = self._modes.views_of(local_mount)
         return SeededFolder(
             volume,
             local_mount.path,
@@ -318,7 +317,7 @@ class _MountResolver:
                 local_mount.path,
                 local_mount.written,
                 mount_points=self._modes.mount_points(local_mount),
-                hidden={*layout_of(self._modes.views[local_mount.path]).hidden},
+                hidden={*layout_of(self._modes.views_of(local_mount)).hidden},
             )
             self._result.packed.append(self._packed_by_path[local_mount.path])
         return self._packed_by_path[local_mount.path]

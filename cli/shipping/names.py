@@ -37,6 +37,13 @@ def is_path_volume_name(name: str) -> bool:
     return re.match(rf"({_FOLDER}|{_FILE})[.-]", name) is not None
 
 
+def path_of(name: str, project: Path) -> Path | None:
+    """Returns the path whose volume has this name, unless the name has a hash."""
+    kind, _, rest = name.partition(".")
+    path = project.joinpath(*rest.split(".")) if kind == _FOLDER else project / rest
+    return path if volume_name(path, ".", project, file=kind == _FILE) == name else None
+
+
 def _parts(path: Path, written: str, project: Path) -> list[str]:
     """Returns the path's components in a form that does not depend on where the project is checked out."""
     written = written.replace(os.sep, "/")

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+from proto.formats.project_folders import leads_into
 
 DEPTH_MAX = 100
 # Version control and file manager metadata: no container needs it, and it changes constantly.
@@ -41,8 +43,9 @@ class PackEntry:
 class Source:
     """Reads a local folder, or a single file as if it were alone in one. Messages call it `display_name`."""
 
-    def __init__(self, path: Path, display_name: str) -> None:
-        """Raises CannotPack, or OSError if the path does not exist."""
+    def __init__(self, path: Path, display_name: str, parts: Collection[bytes] = ()) -> None:
+        """With `parts`, it reads only these subfolders. Raises CannotPack, or OSError if the path does not exist."""
+        self._parts = parts
         self.path = path
         self.display_name = display_name
         self._info = path.stat()
@@ -78,6 +81,8 @@ class Source:
             return
         for name in names:
             path = folder + b"/" + name if folder else name
+            if self._parts and not leads_into(path, self._parts):
+                continue
             try:
                 entry = PackEntry(path, os.lstat(self.location(path)))
             except FileNotFoundError:  # a program that runs here has removed it

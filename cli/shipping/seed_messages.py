@@ -69,7 +69,8 @@ def kept_warnings(seed: Seed, app: str, kept: Sequence[KeptFile]) -> Iterator[st
     for file in (file for file in kept if file.reason not in _CONFLICTS):
         groups[mounted_folder_of(file.path, views), file.reason].append(file.path)
     for (part, reason), paths in sorted(groups.items()):
-        view = views[part]
+        if (view := views.get(part)) is None:  # no service sees these files any more
+            continue
         here = posixpath.join(seed.folder.written, _text(part)) if part else seed.folder.written
         relative = sorted({path.removeprefix(part + b"/") if part else path for path in paths})
         if reason == KeptFile.REASON_NOT_REMOVED:

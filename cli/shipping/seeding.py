@@ -130,8 +130,8 @@ class Seeder:
         records = [answer.record for answer in answers if answer.HasField("record")]
         seed.problems = [answer.problem for answer in answers if answer.problem]
         seed.record = records[0] if records else None
-        source = Source(folder.path, folder.written)
-        git = GitFacts(source, self._project_has_git)
+        source = Source(folder.path, folder.written, [*layout.folders] if layout.only_folders else ())
+        git = GitFacts(source, self._project_has_git, records)
         seed.git = git.state
         try:
             seed.packed = self._pack(seed, source, layout, git, records)

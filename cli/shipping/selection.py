@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
-from cli.git import is_in_repository, tracked_files
+from cli.git import ignored_files, is_in_repository, tracked_files
 from cli.shipping.packing import TooLarge, link_target, opened, within_limits
 from cli.shipping.scanning import PackEntry, Source
 from proto.formats import project_folders
@@ -28,7 +28,7 @@ DIFFERENCES_MAX = 4  # of one folder to which the app has written; the search fo
 class GitFacts:
     """Says what Git knows of the source's files."""
 
-    def __init__(self, source: Source, project_has_git: bool) -> None:
+    def __init__(self, source: Source, project_has_git: bool, records: Iterable[FolderRecord]) -> None:
         self.folder = source.path.parent if source.file else source.path
         has_repository = is_in_repository(self.folder)
         files = tracked_files(self.folder) if has_repository else None
@@ -37,6 +37,10 @@ class GitFacts:
             self.state = ProjectFacts.GIT_UNKNOWN
         self.paths = {*map(_normal, files.paths)} if files else set()
         self._uncommitted = {*map(_normal, files.uncommitted)} if files else set()
+        entries = (entry for record in records for entry in record.entries if entry.kind != ShippedEntry.KIND_FOLDER)
+        dropped = {entry.path for entry in entries if entry.tracked and not self.tracks(entry.path)}
+        missing = [path for path in sorted(dropped) if _is_missing(source.location(path))]
+        self._ignored = ignored_files(self.folder, missing) if files else []
 
     def tracks(self, path: bytes) -> bool:
         return _normal(path) in self.paths
@@ -44,7 +48,7 @@ class GitFacts:
     def about(self, entries: Iterable[PackEntry]) -> ProjectFacts:
         tracked = [entry.path for entry in entries if not entry.is_folder and self.tracks(entry.path)]
         uncommitted = [path for path in tracked if _normal(path) in self._uncommitted]
-        return ProjectFacts(git=self.state, tracked=tracked, uncommitted=uncommitted)
+        return ProjectFacts(git=self.state, tracked=tracked, uncommitted=uncommitted, ignored=self._ignored)
 
 
 def all_entries(source: Source, layout: FolderLayout) -> Iterator[PackEntry]:

@@ -15,9 +15,10 @@ from cli.outside_files import report_outside_reads
 from cli.printing import humanize, output
 from cli.shipping import seed_messages
 from cli.shipping.app_files import AppFiles, Update
+from cli.shipping.earlier_mounts import Deployed
 from cli.shipping.importing import import_folder
 from cli.shipping.live_folders import Live, bind_live
-from cli.shipping.mounts import Deployed, LocalProject, ResolvedMounts, ShippingRefused, resolve_mounts
+from cli.shipping.mounts import LocalProject, ResolvedMounts, ShippingRefused, resolve_mounts
 from cli.shipping.packing import PackedFiles
 from cli.shipping.seeding import Seed
 from connection.cluster import Cluster

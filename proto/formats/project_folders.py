@@ -6,7 +6,7 @@ Paths are relative to the volume, and the empty path is its top.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 
 from proto.shipped_pb2 import FolderLayout
 
@@ -35,6 +35,11 @@ def mounted_folder_of(path: bytes, folders: Container[bytes]) -> bytes:
     return next((folder for folder in (path, *parents_of(path)) if folder in folders), b"")
 
 
+def leads_into(path: bytes, folders: Collection[bytes]) -> bool:
+    """Returns whether the path is one of the folders, or lies below or above one."""
+    return is_within(path, folders) or any(path in parents_of(folder) for folder in folders)
+
+
 def is_relative(path: bytes) -> bool:
     """Returns whether the path stays within its folder."""
     return not path or (b"\0" not in path and not {b"", b".", b".."} & {*path.split(b"/")})
@@ -55,4 +60,5 @@ def joined_layout(before: FolderLayout, now: FolderLayout) -> FolderLayout:
         folders=sorted({*before.folders, *now.folders}),
         mount_points=sorted({*before.mount_points, *now.mount_points}),
         hidden=now.hidden,
+        only_folders=now.only_folders,
     )

@@ -247,7 +247,7 @@ def test_a_part_of_a_volume_is_not_to_be_copied_with_the_whole(laptop):
     laptop.compose(".:/app", "./uploads:/uploads").write(UPLOADS).commit("uploads/.gitkeep").deploy()
     write(laptop.mounted("/uploads"), {"new.jpg": "upload"})
     laptop.cluster.sleep(20)
-    said = laptop.compose("./uploads:/uploads").deploy("--stop-on-loss", ok=False).stderr
+    said = laptop.compose("uploads:/uploads", named={"uploads": {}}).deploy("--stop-on-loss", ok=False).stderr
     assert "/uploads changes from uploads in volume" in said and "volume import" not in said
 
 
