@@ -22,7 +22,8 @@ from tests.simulated.judge.record import Rule
 OF_TRUTH = {Rule.HARM_REPORTED, Rule.NOT_CALLED_WELL, Rule.RIGHT_SUBJECT, Rule.OBSERVED}
 # 224 ends a traffic split in the middle of a rollback. 460 updates a global service while a host is silent.
 # 194 moves the anonymous volume of a task that was stopped before its start.
-QUICK_SEEDS = (*range(6), 194, 224, 460)
+# 211 cuts off the host of a new task that is not ready yet, and that waits for its host.
+QUICK_SEEDS = (*range(6), 194, 211, 224, 460)
 RELEASE_SEEDS = [range(first, first + 50) for first in range(6, 206, 50)]  # split, to spread over the parts
 
 

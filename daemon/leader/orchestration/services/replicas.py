@@ -7,7 +7,7 @@ during a surge (replacement.py). updates.py, moves.py and rotations.py then begi
 - In a blue/green change, both versions keep all their slots until a while after traffic has switched.
 - A task that shares namespaces follows the task that owns them (companions.py).
 - A slot whose task is assumed to keep running on a down host (`on_disconnect: keep`) does not count, and is updated
-  when that host is back.
+  when that host is back. Only if its new task had yet to get ready does it use up the update's parallelism.
 """
 
 from __future__ import annotations
@@ -97,6 +97,8 @@ def plan_service(
     disconnected_slots = {slot for slot in slots_kept_on_disconnect(slots.tasks) if slot in desired_slots}
     if disconnected_slots:
         desired_slots = set(desired_slots) - disconnected_slots
+        newest = [] if is_global(service.spec) else [slots.wanted[slot][-1] for slot in disconnected_slots]
+        slots.cut_off_count = sum(slots.current(task) and not task.absence.was_ready for task in newest)
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in disconnected_slots}
     slots.count = len(desired_slots)
     if handle_failures(draft, service, slots.limits, slots.count, slots.failed):

@@ -36,6 +36,7 @@ class Slots:
     failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
     stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
     gaps: set[int] = field(default_factory=set)  # slots that stay empty until their stopping task has ended
+    cut_off_count: int = 0  # slots whose new task lost its host before it was ready, and that wait for that host
     count: int = 0  # how many slots should have a task
     older_tasks_end_unix_ms: int | None = None  # how long old tasks stay after a blue/green switch
     has_older: bool = False  # a wanted task may be of an older version

@@ -105,7 +105,7 @@ def plan_update(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
         if slot in fetching_slots or slot in blocked_slots:
             continue
         old = slots.wanted[slot][-1]
-        if _costs_a_ready_task(slots, slot) and unsettled_count >= slots.limits.at_once:
+        if _costs_a_ready_task(slots, slot) and unsettled_count + slots.cut_off_count >= slots.limits.at_once:
             return
         has_turn = not claims_role(old) or counts.outdated <= primary_count
         if reason := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
