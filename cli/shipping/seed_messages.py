@@ -88,7 +88,7 @@ def kept_warnings(seed: Seed, app: str, kept: Sequence[KeptFile]) -> Iterator[st
             yield f"{differ}. The app has written there, so its database is left alone"
         elif seed.shipped is not None and seed.shipped.file:
             yield f"{differ}. The app has written to it, so it is left alone"
-        elif seed.git != ProjectFacts.GIT_NONE and not any(
+        elif (seed.git != ProjectFacts.GIT_NONE or not seed.has_files) and not any(
             os.path.lexists(seed.folder.path / os.fsdecode(path)) for path in paths
         ):
             yield f"{differ}, which only the volume has. The app has written there, so nothing is removed"
@@ -154,7 +154,7 @@ def _may_have_untracked(seed: Seed) -> bool:
 
 
 def _removal_by_deploys(seed: Seed, view: View) -> str:
-    if seed.folder.merges or not seed.folder.path.exists() or (seed.record is not None and seed.record.imported):
+    if seed.folder.merges or not seed.has_files or (seed.record is not None and seed.record.imported):
         return ""
     return f". If the folder holds no data and every deployer has its files, let deploys remove them: set {_line(view)}"
 

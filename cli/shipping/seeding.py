@@ -81,6 +81,7 @@ class Seed:
     kept: list[KeptFile] = field(default_factory=list)
     lost: list[LostFile] = field(default_factory=list)
     change_count: int = 0  # what the hosts would change
+    has_files: bool = True  # False: the folder is missing or empty here
 
     @property
     def may_import(self) -> bool:
@@ -152,7 +153,8 @@ class Seeder:
         files = (entry for entry in record.entries if entry.kind != ShippedEntry.KIND_FOLDER)
         reason = KeptFile.REASON_DATA if record.written else KeptFile.REASON_NOT_REMOVED
         shipped = min(folder.deployed, key=lambda each: each.digest != record.digest, default=None)
-        return Seed(folder, shipped, record=record, kept=[KeptFile(path=file.path, reason=reason) for file in files])
+        kept = [KeptFile(path=file.path, reason=reason) for file in files]
+        return Seed(folder, shipped, record=record, kept=kept, has_files=False)
 
     def _pack(
         self, seed: Seed, source: Source, layout: FolderLayout, git: GitFacts, records: Sequence[FolderRecord]

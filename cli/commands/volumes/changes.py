@@ -218,7 +218,9 @@ def reset(options: argparse.Namespace) -> int:
     request = ChangeVolumeRequest(volume=options.volume, reset=True)
     volume_id = cluster.ask(f"reset volume {options.volume}").ChangeVolume(request).volume_id
     volume = fetch(cluster, "volume", volume_id).volumes[0]
-    outcome = f"goes on with what {volume.live_path} has" if volume.live_path else "starts empty"
+    outcome = "starts with the project's files of the last deploy" if volume.seeded else "starts empty"
+    if volume.live_path:
+        outcome = f"goes on with what {volume.live_path} has"
     return _print_result(options, volume, f"Volume {options.volume} {outcome}")
 
 

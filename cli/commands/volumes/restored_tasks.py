@@ -32,9 +32,12 @@ def wait_until_served(cluster: Cluster, operation: str, volume_id: str, deadline
     # A caller may be allowed to restore a volume, and not to list its tasks.
     with contextlib.suppress(WaitedTooLong, CommandFailed):
         (volume,) = wait.ask(partial(fetch, cluster, "volume", volume_id)).volumes
+        others = (other for other in wait.ask(partial(fetch, cluster, "volume", "")).volumes if other.problem)
+        unusable = [other for other in others if other.meta.id != volume_id]  # their tasks may wait for ever
         for listing in wait.poll(lambda: cluster.read(operation).ListTasks(ListTasksRequest(app=volume.app))):
             users = [task for task in listing.tasks if _should_serve(task, volume)]
-            if all(task.status.ready or _has_failed(task) for task in users):
+            awaited = (task for task in users if not any(_should_serve(task, other) for other in unusable))
+            if all(task.status.ready or _has_failed(task) for task in awaited):
                 break
         for app in sorted({task.app for task in users if task.status.ready}):
             check_serving(cluster, app)  # returns once the hosts send them connections

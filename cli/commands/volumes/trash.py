@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+from contextlib import suppress
 
 from cli.commands.undo import list_trash, origin_of, print_undo
 from cli.commands.volumes.changes import wait_for_volume
@@ -121,7 +122,13 @@ def _follow(
         output.warn(warning)
     wait_for_replaced_tasks(cluster, operation, reply.stopping_task_ids, command_timeout(options))
     for restored in reply.restored:
-        wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
+        try:
+            wait_for_volume(cluster, options, operation, restored.volume_id, is_done)
+        except CommandFailed:
+            with suppress(CommandFailed):
+                if _has_replaced_data(cluster, reply):
+                    print_undo(reply.trash_id, "The data that this replaced are")
+            raise
     for restored in reply.restored:
         wait_until_served(cluster, operation, restored.volume_id, command_timeout(options).begin_wait(time.monotonic()))
         if options.output != "json":
@@ -131,4 +138,8 @@ def _follow(
         return False
     if reply.secrets:
         print(f"Generated secrets that came along: {', '.join(reply.secrets)}")
+    return _has_replaced_data(cluster, reply)
+
+
+def _has_replaced_data(cluster: Cluster, reply: RestoredVolumes) -> bool:
     return bool(reply.trash_id) and any(matches_id(entry.id, reply.trash_id) for entry in list_trash(cluster))

@@ -15,7 +15,7 @@ from daemon.access.call import Call
 from daemon.access.images import importer_of
 from daemon.node.errors import Refused
 from daemon.state.claims import has_held_data
-from daemon.state.images import app_scopes, image_of_digest
+from daemon.state.images import Scopes, app_scopes, image_of_digest
 from daemon.state.releases import belongs_to_app
 from daemon.workloads.deploy.live_folders import is_live_path, live_folder_of
 from proto import objects_pb2 as objects
@@ -44,7 +44,7 @@ class ControlProjectFiles:
         deployed = _deployed_files(store, key)
         has_services = any(not service.removing for service in store.table(objects.Service).by("app", key))
         reply = shipped.CheckShippedReply(
-            missing=[digest for digest in request.digests if image_of_digest(store, scopes, digest) is None],
+            missing=[digest for digest in request.digests if not _is_at_hand(store, scopes, digest)],
             volumes=[
                 shipped.AppVolume(
                     name=name,
@@ -97,6 +97,14 @@ class ControlProjectFiles:
                 return shipped.VolumeDifferences(problem=f"{call.node_name(volume.node_id)} does not answer")
             return shipped.VolumeDifferences(problem=error.details() or error.code().name)
         return differences
+
+
+def _is_at_hand(store: Store, scopes: Scopes, digest: str) -> bool:
+    """Returns whether a host that is up holds these files. A restored cluster knows of files that none has."""
+    holders = (node_id for image in store.table(objects.Image).by("manifest", digest) for node_id in image.node_ids)
+    nodes = filter(None, map(store.table(objects.Node).get, holders))
+    is_known = image_of_digest(store, scopes, digest) is not None
+    return is_known and any(node.state == objects.NODE_STATE_READY for node in nodes)
 
 
 def _has_copies(store: Store, key: tuple[str, str]) -> bool:
