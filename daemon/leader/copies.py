@@ -17,8 +17,9 @@ from spec.formatting import names_text
 
 COPIES_MAX = 32  # recorded per host; further copies are refused only while the host has a session
 TEXT_CHARACTERS_MAX = 64
-NOTED_EVERY_MS = 300_000  # how often the time at which a copy was last seen is stored
-GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported
+NOTED_EVERY_MS = 20_000  # how often the time at which a copy was last seen is stored
+REPORTED_MS = 3 * NOTED_EVERY_MS  # after that time
+GONE_AFTER_MS = 900_000  # until then, it may only be rebooting
 
 
 @dataclass(frozen=True)
@@ -69,8 +70,12 @@ def has_running_copy(node: objects.Node) -> bool:
     return any(copy.seen_unix_ms for copy in node.copies)
 
 
+def has_calling_copy(node: objects.Node, now_unix_ms: int) -> bool:
+    return any(copy.seen_unix_ms and now_unix_ms - copy.seen_unix_ms <= REPORTED_MS for copy in node.copies)
+
+
 def plan_copies_gone(draft: Draft) -> None:
-    """Stops reporting copies that are gone, and forgets those known only by address: the host may move there."""
+    """Marks the copies that are gone, and forgets those known only by address: the host may move there."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
         copies = draft.edit(node).copies
         for copy in [copy for copy in copies if _is_gone(draft, node, copy)]:

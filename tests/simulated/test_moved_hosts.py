@@ -170,7 +170,7 @@ def test_a_copy_of_a_host_starts_nothing_and_can_leave(make_cluster: Callable[..
     assert "stays in the cluster" in copy.wires.run_cli("leave").stdout
     wait_mended(cluster)
     copy.cut_power()
-    cluster.simulation.sleep(GONE_AFTER_MS / 1000 + 125)
+    cluster.simulation.sleep(61)
     assert "another machine" not in cluster.fairway("doctor", ok=False).stdout
 
 

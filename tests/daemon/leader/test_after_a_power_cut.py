@@ -120,7 +120,7 @@ def test_the_wait_has_an_end_and_a_late_host_gets_its_share_again() -> None:
     cut.run(75)
     assert len(model.serving("web")) == 9
     assert "host-3" not in model.hosts("web")
-    assert "its tasks run elsewhere" in cut.findings()[0]
+    assert "its tasks move elsewhere" in cut.findings()[0]
     cut.back("host-3")
     cut.run(80)
     assert "came back late" in cut.findings()[0]

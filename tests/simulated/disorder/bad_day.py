@@ -103,12 +103,7 @@ class BadDay:
         cluster.make_whole()
 
         def left() -> list[str]:
-            # A copy of a host is reported for a quarter of an hour after it was last seen.
-            copied = {
-                (names.HOST_UNHEALTHY, each.meta.name) for each in cluster.store.table(objects.Node) if each.copies
-            }
             alerts = (each for each in self._truth.open.values() if each["name"] not in _LINGERING)
-            alerts = (each for each in alerts if (each["name"], each["subject"]) not in copied)
             return [*self._truth.harms.current, *(f"{each['name']} {each['subject']}" for each in alerts)]
 
         deadline_s = cluster.simulation.now_s + RESOLVED_S_MAX

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from daemon.leader.copies import copy_advice, copy_text, has_running_copy
+from daemon.leader.copies import copy_advice, copy_text, has_calling_copy
 from daemon.monitoring.health.cluster_facts import Answer, ClusterFacts
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.findings import Check, error, located, note, warning
@@ -48,7 +48,7 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
         reason = f"the host gets no tasks: {missing_features}"
         yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=excused, node=name)
     yield from from_finding(node, _cannot_encrypt(node), critical=False, excused=excused, node=name)
-    for finding in _address_findings(node):
+    for finding in _address_findings(node, context.now_unix_ms):
         yield from from_finding(node, finding, critical=False, node=name)
 
 
@@ -57,7 +57,11 @@ def host_state_findings(facts: ClusterFacts) -> Iterator[Finding]:
     for task in facts.tasks:
         tasks_by_host[task.node_id].append(task)
     for node in facts.nodes:
-        findings = (_state(node, tasks_by_host[node.meta.id], facts), _cannot_encrypt(node), *_address_findings(node))
+        findings = (
+            _state(node, tasks_by_host[node.meta.id], facts),
+            _cannot_encrypt(node),
+            *_address_findings(node, facts.now_unix_ms),
+        )
         yield from located(node.meta.name, filter(None, findings))
     if facts.rebalance_pending:
         yield note(
@@ -121,9 +125,9 @@ def _down_details(node: objects.Node, tasks: Sequence[objects.Task], now_unix_ms
             f"and start elsewhere in {remaining_ms // 1000 + 1} s"
         )
     down_s = max(0, now_unix_ms - node.state_since_unix_ms) // 1000
-    effect = "its tasks run elsewhere"
+    effect = "its tasks move elsewhere if they can"
     if kept_count := sum(map(kept_on_disconnect, tasks)):
-        effect = f"it keeps {plural(kept_count, 'task')}, and any others run elsewhere"
+        effect = f"it keeps {plural(kept_count, 'task')}, and any others move if they can"
     return f"the host has been down for {down_s} s: {_why_down(node)}; {effect}"
 
 
@@ -143,12 +147,12 @@ def _cannot_encrypt(node: objects.Node) -> Finding | None:
     )
 
 
-def _address_findings(node: objects.Node) -> Iterator[Finding]:
+def _address_findings(node: objects.Node, now_unix_ms: int) -> Iterator[Finding]:
     """Finds a new address that the cluster refused, a clone that runs with the same identity, and a closed UDP port."""
     if node.refused_address and node.state != objects.NODE_STATE_DOWN:
         message = f"the host has moved to {node.refused_address}, but {node.refused_address_reason}; it gets no tasks"
         yield error(_ADDRESS, message, "give it an address of its own, or set advertise_address in [host]")
-    if has_running_copy(node):
+    if has_calling_copy(node, now_unix_ms):
         yield warning(_ADDRESS, copy_text(node), copy_advice(node.meta.name))
     if port := node.network.closed_port:
         message = f"a change of the encryption waits, because probes do not reach UDP port {port} of the host"

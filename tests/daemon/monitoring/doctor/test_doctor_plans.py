@@ -206,7 +206,11 @@ def test_hosts_that_are_down_or_silent_are_findings_of_their_own() -> None:
     nodes = [FACTS.nodes[0], down, FACTS.nodes[2]]
     answers: dict[str, Answer | str] = {"id-a": answer(), "id-c": "does not answer at 192.0.2.1:7443"}
     assert found(nodes=nodes, answers=answers) == [
-        ("b", "hosts", "the host has been down for 60 s: no heartbeat for more than 3 s; its tasks run elsewhere"),
+        (
+            "b",
+            "hosts",
+            "the host has been down for 60 s: no heartbeat for more than 3 s; its tasks move elsewhere if they can",
+        ),
         ("c", "hosts", "the host does not answer at 192.0.2.1:7443"),
     ]
 
