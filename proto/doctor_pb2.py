@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/doctor.proto\x12\nfairway.v1\"\xbc\x01\n\x07\x46inding\x12\'\n\x05level\x18\x01 \x01(\x0e\x32\x18.fairway.v1.FindingLevel\x12\r\n\x05\x63heck\x18\x02 \x01(\t\x12\r\n\x05where\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x05 \x01(\t\x12\x11\n\tvolume_id\x18\x46 \x01(\t\x12\x15\n\x0c\x61lways_shown\x18\x9c\x04 \x01(\x08\x12\x10\n\x07problem\x18\xfc\x07 \x01(\t\x12\r\n\x04peer\x18\xfd\x07 \x01(\t\"\"\n\rDoctorRequest\x12\x11\n\thosts_max\x18n \x01(\r\"\x98\x01\n\x0b\x44octorReply\x12%\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Finding\x12\x13\n\x0bhosts_asked\x18\x02 \x03(\t\x12\x16\n\x0ehosts_answered\x18\x03 \x03(\t\x12\x0e\n\x06\x63hecks\x18\x04 \x03(\t\x12\r\n\x05\x61sked\x18\x05 \x01(\t\x12\x16\n\x0ehosts_left_out\x18n \x01(\r\"\x10\n\x0e\x45xamineRequest\"\xab\x02\n\x0c\x45xamineReply\x12%\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Finding\x12\x0e\n\x06\x63hecks\x18\x02 \x03(\t\x12\x15\n\rclock_unix_ms\x18\x03 \x01(\x03\x12\x17\n\x0f\x66\x61irway_version\x18\x04 \x01(\t\x12\x1a\n\x12\x63ontainerd_version\x18\x05 \x01(\t\x12\x0e\n\x06kernel\x18\x06 \x01(\t\x12N\n\x14voter_round_trips_ms\x18\xa5\x01 \x03(\x0b\x32/.fairway.v1.ExamineReply.VoterRoundTripsMsEntry\x1a\x38\n\x16VoterRoundTripsMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\"\n\x12ReadMetricsRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\" \n\x10ReadMetricsReply\x12\x0c\n\x04text\x18\x01 \x01(\t\"R\n\x10TracePathRequest\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x10\n\x08protocol\x18\x04 \x01(\t\"p\n\x08TraceHop\x12\x0b\n\x03hop\x18\x01 \x01(\t\x12\r\n\x05where\x18\x02 \x01(\t\x12\'\n\x07outcome\x18\x03 \x01(\x0e\x32\x16.fairway.v1.HopOutcome\x12\x0f\n\x07message\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x05 \x01(\t\"f\n\x0eTracePathReply\x12\"\n\x04hops\x18\x01 \x03(\x0b\x32\x14.fairway.v1.TraceHop\x12\x0f\n\x07reached\x18\x02 \x01(\x08\x12\x0f\n\x07verdict\x18\x03 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x04 \x01(\t\"\xba\x01\n\x12ObservePathRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\taddresses\x18\x03 \x03(\t\x12\x10\n\x08node_ids\x18\x04 \x03(\t\x12+\n\x08\x63onnects\x18\x05 \x03(\x0b\x32\x19.fairway.v1.ConnectTarget\x12\x0c\n\x04vips\x18\x06 \x03(\t\x12\x13\n\x0blisten_port\x18\x07 \x01(\r\x12\x10\n\x08protocol\x18\x08 \x01(\t\".\n\rConnectTarget\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\"\xa8\x03\n\x0fPathObservation\x12!\n\x04task\x18\x01 \x01(\x0b\x32\x13.fairway.v1.TaskEnd\x12$\n\x04name\x18\x02 \x01(\x0b\x32\x16.fairway.v1.NameAnswer\x12\'\n\x06routes\x18\x03 \x03(\x0b\x32\x17.fairway.v1.RouteLookup\x12*\n\x05peers\x18\x04 \x03(\x0b\x32\x1b.fairway.v1.PeerObservation\x12+\n\x08\x63onnects\x18\x05 \x03(\x0b\x32\x19.fairway.v1.ConnectResult\x12-\n\x06tunnel\x18\x06 \x01(\x0b\x32\x1d.fairway.v1.TunnelObservation\x12\x13\n\x0b\x64ifferences\x18\x07 \x03(\t\x12\x17\n\x0fvip_differences\x18\x08 \x03(\t\x12\x15\n\rother_filters\x18\t \x03(\t\x12\x12\n\nforwarding\x18\n \x01(\x08\x12\x14\n\x0crecent_drift\x18\x0b \x03(\t\x12\x16\n\x0e\x63onntrack_full\x18\x0c \x01(\x08\x12\x14\n\x0c\x62roken_rules\x18\r \x03(\t\"\xa1\x02\n\x07TaskEnd\x12\r\n\x05known\x18\x01 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x17\n\x0fnamespace_there\x18\x03 \x01(\x08\x12\x17\n\x0finterface_there\x18\x04 \x01(\x08\x12\x14\n\x0cinterface_up\x18\x05 \x01(\x08\x12\x11\n\tinside_up\x18\x06 \x01(\x08\x12\x18\n\x10\x61\x64\x64resses_inside\x18\x07 \x03(\t\x12\x15\n\rroute_to_task\x18\x08 \x01(\x08\x12\x1c\n\x14\x64\x65\x66\x61ult_route_inside\x18\t \x01(\x08\x12\x11\n\tlisteners\x18\n \x03(\t\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x11\n\tinterface\x18\x0c \x01(\t\x12\x17\n\x0fneighbour_right\x18\r \x01(\x08\"=\n\nNameAnswer\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\t\x12\x0e\n\x06server\x18\x03 \x01(\t\"a\n\x0bRouteLookup\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x0f\n\x07gateway\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x11\n\tmtu_bytes\x18\x05 \x01(\r\"\xd0\x02\n\x0fPeerObservation\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x17\n\x0fneighbour_right\x18\x02 \x01(\x08\x12\x18\n\x10\x66orwarding_right\x18\x03 \x01(\x08\x12\x13\n\x0broute_right\x18\x04 \x01(\x08\x12)\n\x08underlay\x18\x05 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12(\n\x07overlay\x18\x06 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12.\n\roverlay_large\x18\x07 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12\x11\n\tneighbour\x18\x08 \x01(\t\x12\x12\n\nforwarding\x18\t \x01(\t\x12\r\n\x05\x65rror\x18\n \x01(\t\x12\x1a\n\x12underlay_neighbour\x18\x0b \x01(\t\x12\r\n\x05route\x18\x0c \x01(\t\"Z\n\x0bProbeResult\x12\x0c\n\x04sent\x18\x01 \x01(\r\x12\x10\n\x08\x61nswered\x18\x02 \x01(\r\x12\x17\n\x0flatency_seconds\x18\x03 \x01(\x01\x12\x12\n\nsize_bytes\x18\x04 \x01(\r\"a\n\rConnectResult\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x11\n\tconnected\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07seconds\x18\x05 \x01(\x01\"\x9d\x01\n\x11TunnelObservation\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\r\n\x05there\x18\x02 \x01(\x08\x12\n\n\x02up\x18\x03 \x01(\x08\x12\x11\n\tmtu_bytes\x18\x04 \x01(\r\x12\x1a\n\x12underlay_mtu_bytes\x18\x05 \x01(\r\x12\x18\n\x10received_packets\x18\x06 \x01(\x04\x12\x14\n\x0csent_packets\x18\x07 \x01(\x04*y\n\x0c\x46indingLevel\x12\x1d\n\x19\x46INDING_LEVEL_UNSPECIFIED\x10\x00\x12\x16\n\x12\x46INDING_LEVEL_INFO\x10\x01\x12\x19\n\x15\x46INDING_LEVEL_WARNING\x10\x02\x12\x17\n\x13\x46INDING_LEVEL_ERROR\x10\x03*\x84\x01\n\nHopOutcome\x12\x1b\n\x17HOP_OUTCOME_UNSPECIFIED\x10\x00\x12\x12\n\x0eHOP_OUTCOME_OK\x10\x01\x12\x16\n\x12HOP_OUTCOME_FAILED\x10\x02\x12\x17\n\x13HOP_OUTCOME_SKIPPED\x10\x03\x12\x14\n\x10HOP_OUTCOME_NOTE\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12proto/doctor.proto\x12\nfairway.v1\"\xbc\x01\n\x07\x46inding\x12\'\n\x05level\x18\x01 \x01(\x0e\x32\x18.fairway.v1.FindingLevel\x12\r\n\x05\x63heck\x18\x02 \x01(\t\x12\r\n\x05where\x18\x03 \x01(\t\x12\x0f\n\x07message\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x05 \x01(\t\x12\x11\n\tvolume_id\x18\x46 \x01(\t\x12\x15\n\x0c\x61lways_shown\x18\x9c\x04 \x01(\x08\x12\x10\n\x07problem\x18\xfc\x07 \x01(\t\x12\r\n\x04peer\x18\xfd\x07 \x01(\t\"\"\n\rDoctorRequest\x12\x11\n\thosts_max\x18n \x01(\r\"\x98\x01\n\x0b\x44octorReply\x12%\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Finding\x12\x13\n\x0bhosts_asked\x18\x02 \x03(\t\x12\x16\n\x0ehosts_answered\x18\x03 \x03(\t\x12\x0e\n\x06\x63hecks\x18\x04 \x03(\t\x12\r\n\x05\x61sked\x18\x05 \x01(\t\x12\x16\n\x0ehosts_left_out\x18n \x01(\r\"\x10\n\x0e\x45xamineRequest\"\xc2\x02\n\x0c\x45xamineReply\x12%\n\x08\x66indings\x18\x01 \x03(\x0b\x32\x13.fairway.v1.Finding\x12\x0e\n\x06\x63hecks\x18\x02 \x03(\t\x12\x15\n\rclock_unix_ms\x18\x03 \x01(\x03\x12\x17\n\x0f\x66\x61irway_version\x18\x04 \x01(\t\x12\x1a\n\x12\x63ontainerd_version\x18\x05 \x01(\t\x12\x0e\n\x06kernel\x18\x06 \x01(\t\x12N\n\x14voter_round_trips_ms\x18\xa5\x01 \x03(\x0b\x32/.fairway.v1.ExamineReply.VoterRoundTripsMsEntry\x12\x15\n\x0c\x63losed_ports\x18\x98\x11 \x03(\t\x1a\x38\n\x16VoterRoundTripsMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\"\n\x12ReadMetricsRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\" \n\x10ReadMetricsReply\x12\x0c\n\x04text\x18\x01 \x01(\t\"R\n\x10TracePathRequest\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0c\n\x04port\x18\x03 \x01(\r\x12\x10\n\x08protocol\x18\x04 \x01(\t\"p\n\x08TraceHop\x12\x0b\n\x03hop\x18\x01 \x01(\t\x12\r\n\x05where\x18\x02 \x01(\t\x12\'\n\x07outcome\x18\x03 \x01(\x0e\x32\x16.fairway.v1.HopOutcome\x12\x0f\n\x07message\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x05 \x01(\t\"f\n\x0eTracePathReply\x12\"\n\x04hops\x18\x01 \x03(\x0b\x32\x14.fairway.v1.TraceHop\x12\x0f\n\x07reached\x18\x02 \x01(\x08\x12\x0f\n\x07verdict\x18\x03 \x01(\t\x12\x0e\n\x06\x61\x64vice\x18\x04 \x01(\t\"\xba\x01\n\x12ObservePathRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\taddresses\x18\x03 \x03(\t\x12\x10\n\x08node_ids\x18\x04 \x03(\t\x12+\n\x08\x63onnects\x18\x05 \x03(\x0b\x32\x19.fairway.v1.ConnectTarget\x12\x0c\n\x04vips\x18\x06 \x03(\t\x12\x13\n\x0blisten_port\x18\x07 \x01(\r\x12\x10\n\x08protocol\x18\x08 \x01(\t\".\n\rConnectTarget\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\"\xa8\x03\n\x0fPathObservation\x12!\n\x04task\x18\x01 \x01(\x0b\x32\x13.fairway.v1.TaskEnd\x12$\n\x04name\x18\x02 \x01(\x0b\x32\x16.fairway.v1.NameAnswer\x12\'\n\x06routes\x18\x03 \x03(\x0b\x32\x17.fairway.v1.RouteLookup\x12*\n\x05peers\x18\x04 \x03(\x0b\x32\x1b.fairway.v1.PeerObservation\x12+\n\x08\x63onnects\x18\x05 \x03(\x0b\x32\x19.fairway.v1.ConnectResult\x12-\n\x06tunnel\x18\x06 \x01(\x0b\x32\x1d.fairway.v1.TunnelObservation\x12\x13\n\x0b\x64ifferences\x18\x07 \x03(\t\x12\x17\n\x0fvip_differences\x18\x08 \x03(\t\x12\x15\n\rother_filters\x18\t \x03(\t\x12\x12\n\nforwarding\x18\n \x01(\x08\x12\x14\n\x0crecent_drift\x18\x0b \x03(\t\x12\x16\n\x0e\x63onntrack_full\x18\x0c \x01(\x08\x12\x14\n\x0c\x62roken_rules\x18\r \x03(\t\"\xa1\x02\n\x07TaskEnd\x12\r\n\x05known\x18\x01 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x17\n\x0fnamespace_there\x18\x03 \x01(\x08\x12\x17\n\x0finterface_there\x18\x04 \x01(\x08\x12\x14\n\x0cinterface_up\x18\x05 \x01(\x08\x12\x11\n\tinside_up\x18\x06 \x01(\x08\x12\x18\n\x10\x61\x64\x64resses_inside\x18\x07 \x03(\t\x12\x15\n\rroute_to_task\x18\x08 \x01(\x08\x12\x1c\n\x14\x64\x65\x66\x61ult_route_inside\x18\t \x01(\x08\x12\x11\n\tlisteners\x18\n \x03(\t\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x11\n\tinterface\x18\x0c \x01(\t\x12\x17\n\x0fneighbour_right\x18\r \x01(\x08\"=\n\nNameAnswer\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x0c\n\x04\x63ode\x18\x02 \x01(\t\x12\x0e\n\x06server\x18\x03 \x01(\t\"a\n\x0bRouteLookup\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0e\n\x06\x64\x65vice\x18\x02 \x01(\t\x12\x0f\n\x07gateway\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x11\n\tmtu_bytes\x18\x05 \x01(\r\"\xd0\x02\n\x0fPeerObservation\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x17\n\x0fneighbour_right\x18\x02 \x01(\x08\x12\x18\n\x10\x66orwarding_right\x18\x03 \x01(\x08\x12\x13\n\x0broute_right\x18\x04 \x01(\x08\x12)\n\x08underlay\x18\x05 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12(\n\x07overlay\x18\x06 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12.\n\roverlay_large\x18\x07 \x01(\x0b\x32\x17.fairway.v1.ProbeResult\x12\x11\n\tneighbour\x18\x08 \x01(\t\x12\x12\n\nforwarding\x18\t \x01(\t\x12\r\n\x05\x65rror\x18\n \x01(\t\x12\x1a\n\x12underlay_neighbour\x18\x0b \x01(\t\x12\r\n\x05route\x18\x0c \x01(\t\"Z\n\x0bProbeResult\x12\x0c\n\x04sent\x18\x01 \x01(\r\x12\x10\n\x08\x61nswered\x18\x02 \x01(\r\x12\x17\n\x0flatency_seconds\x18\x03 \x01(\x01\x12\x12\n\nsize_bytes\x18\x04 \x01(\r\"a\n\rConnectResult\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x11\n\tconnected\x18\x03 \x01(\x08\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x0f\n\x07seconds\x18\x05 \x01(\x01\"\x9d\x01\n\x11TunnelObservation\x12\x0e\n\x06\x64\x65vice\x18\x01 \x01(\t\x12\r\n\x05there\x18\x02 \x01(\x08\x12\n\n\x02up\x18\x03 \x01(\x08\x12\x11\n\tmtu_bytes\x18\x04 \x01(\r\x12\x1a\n\x12underlay_mtu_bytes\x18\x05 \x01(\r\x12\x18\n\x10received_packets\x18\x06 \x01(\x04\x12\x14\n\x0csent_packets\x18\x07 \x01(\x04*y\n\x0c\x46indingLevel\x12\x1d\n\x19\x46INDING_LEVEL_UNSPECIFIED\x10\x00\x12\x16\n\x12\x46INDING_LEVEL_INFO\x10\x01\x12\x19\n\x15\x46INDING_LEVEL_WARNING\x10\x02\x12\x17\n\x13\x46INDING_LEVEL_ERROR\x10\x03*\x84\x01\n\nHopOutcome\x12\x1b\n\x17HOP_OUTCOME_UNSPECIFIED\x10\x00\x12\x12\n\x0eHOP_OUTCOME_OK\x10\x01\x12\x16\n\x12HOP_OUTCOME_FAILED\x10\x02\x12\x17\n\x13HOP_OUTCOME_SKIPPED\x10\x03\x12\x14\n\x10HOP_OUTCOME_NOTE\x10\x04\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,10 +33,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._loaded_options = None
   _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._serialized_options = b'8\001'
-  _globals['_FINDINGLEVEL']._serialized_start=2916
-  _globals['_FINDINGLEVEL']._serialized_end=3037
-  _globals['_HOPOUTCOME']._serialized_start=3040
-  _globals['_HOPOUTCOME']._serialized_end=3172
+  _globals['_FINDINGLEVEL']._serialized_start=2939
+  _globals['_FINDINGLEVEL']._serialized_end=3060
+  _globals['_HOPOUTCOME']._serialized_start=3063
+  _globals['_HOPOUTCOME']._serialized_end=3195
   _globals['_FINDING']._serialized_start=35
   _globals['_FINDING']._serialized_end=223
   _globals['_DOCTORREQUEST']._serialized_start=225
@@ -46,37 +46,37 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EXAMINEREQUEST']._serialized_start=416
   _globals['_EXAMINEREQUEST']._serialized_end=432
   _globals['_EXAMINEREPLY']._serialized_start=435
-  _globals['_EXAMINEREPLY']._serialized_end=734
-  _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._serialized_start=678
-  _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._serialized_end=734
-  _globals['_READMETRICSREQUEST']._serialized_start=736
-  _globals['_READMETRICSREQUEST']._serialized_end=770
-  _globals['_READMETRICSREPLY']._serialized_start=772
-  _globals['_READMETRICSREPLY']._serialized_end=804
-  _globals['_TRACEPATHREQUEST']._serialized_start=806
-  _globals['_TRACEPATHREQUEST']._serialized_end=888
-  _globals['_TRACEHOP']._serialized_start=890
-  _globals['_TRACEHOP']._serialized_end=1002
-  _globals['_TRACEPATHREPLY']._serialized_start=1004
-  _globals['_TRACEPATHREPLY']._serialized_end=1106
-  _globals['_OBSERVEPATHREQUEST']._serialized_start=1109
-  _globals['_OBSERVEPATHREQUEST']._serialized_end=1295
-  _globals['_CONNECTTARGET']._serialized_start=1297
-  _globals['_CONNECTTARGET']._serialized_end=1343
-  _globals['_PATHOBSERVATION']._serialized_start=1346
-  _globals['_PATHOBSERVATION']._serialized_end=1770
-  _globals['_TASKEND']._serialized_start=1773
-  _globals['_TASKEND']._serialized_end=2062
-  _globals['_NAMEANSWER']._serialized_start=2064
-  _globals['_NAMEANSWER']._serialized_end=2125
-  _globals['_ROUTELOOKUP']._serialized_start=2127
-  _globals['_ROUTELOOKUP']._serialized_end=2224
-  _globals['_PEEROBSERVATION']._serialized_start=2227
-  _globals['_PEEROBSERVATION']._serialized_end=2563
-  _globals['_PROBERESULT']._serialized_start=2565
-  _globals['_PROBERESULT']._serialized_end=2655
-  _globals['_CONNECTRESULT']._serialized_start=2657
-  _globals['_CONNECTRESULT']._serialized_end=2754
-  _globals['_TUNNELOBSERVATION']._serialized_start=2757
-  _globals['_TUNNELOBSERVATION']._serialized_end=2914
+  _globals['_EXAMINEREPLY']._serialized_end=757
+  _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._serialized_start=701
+  _globals['_EXAMINEREPLY_VOTERROUNDTRIPSMSENTRY']._serialized_end=757
+  _globals['_READMETRICSREQUEST']._serialized_start=759
+  _globals['_READMETRICSREQUEST']._serialized_end=793
+  _globals['_READMETRICSREPLY']._serialized_start=795
+  _globals['_READMETRICSREPLY']._serialized_end=827
+  _globals['_TRACEPATHREQUEST']._serialized_start=829
+  _globals['_TRACEPATHREQUEST']._serialized_end=911
+  _globals['_TRACEHOP']._serialized_start=913
+  _globals['_TRACEHOP']._serialized_end=1025
+  _globals['_TRACEPATHREPLY']._serialized_start=1027
+  _globals['_TRACEPATHREPLY']._serialized_end=1129
+  _globals['_OBSERVEPATHREQUEST']._serialized_start=1132
+  _globals['_OBSERVEPATHREQUEST']._serialized_end=1318
+  _globals['_CONNECTTARGET']._serialized_start=1320
+  _globals['_CONNECTTARGET']._serialized_end=1366
+  _globals['_PATHOBSERVATION']._serialized_start=1369
+  _globals['_PATHOBSERVATION']._serialized_end=1793
+  _globals['_TASKEND']._serialized_start=1796
+  _globals['_TASKEND']._serialized_end=2085
+  _globals['_NAMEANSWER']._serialized_start=2087
+  _globals['_NAMEANSWER']._serialized_end=2148
+  _globals['_ROUTELOOKUP']._serialized_start=2150
+  _globals['_ROUTELOOKUP']._serialized_end=2247
+  _globals['_PEEROBSERVATION']._serialized_start=2250
+  _globals['_PEEROBSERVATION']._serialized_end=2586
+  _globals['_PROBERESULT']._serialized_start=2588
+  _globals['_PROBERESULT']._serialized_end=2678
+  _globals['_CONNECTRESULT']._serialized_start=2680
+  _globals['_CONNECTRESULT']._serialized_end=2777
+  _globals['_TUNNELOBSERVATION']._serialized_start=2780
+  _globals['_TUNNELOBSERVATION']._serialized_end=2937
 # @@protoc_insertion_point(module_scope)

@@ -236,6 +236,7 @@ class ExamineReply(_message.Message):
     CONTAINERD_VERSION_FIELD_NUMBER: _builtins.int
     KERNEL_FIELD_NUMBER: _builtins.int
     VOTER_ROUND_TRIPS_MS_FIELD_NUMBER: _builtins.int
+    CLOSED_PORTS_FIELD_NUMBER: _builtins.int
     clock_unix_ms: _builtins.int
     """its clock as it answered"""
     fairway_version: _builtins.str
@@ -251,6 +252,10 @@ class ExamineReply(_message.Message):
     def voter_round_trips_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """measured by a voter, to the others that answer; by node id"""
 
+    @_builtins.property
+    def closed_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """published ones that its firewall admits nobody to, such as "8080/tcp" """
+
     def __init__(
         self,
         *,
@@ -261,10 +266,11 @@ class ExamineReply(_message.Message):
         containerd_version: _builtins.str = ...,
         kernel: _builtins.str = ...,
         voter_round_trips_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        closed_ports: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "clock_unix_ms", b"clock_unix_ms", "containerd_version", b"containerd_version", "fairway_version", b"fairway_version", "findings", b"findings", "kernel", b"kernel", "voter_round_trips_ms", b"voter_round_trips_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "clock_unix_ms", b"clock_unix_ms", "closed_ports", b"closed_ports", "containerd_version", b"containerd_version", "fairway_version", b"fairway_version", "findings", b"findings", "kernel", b"kernel", "voter_round_trips_ms", b"voter_round_trips_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

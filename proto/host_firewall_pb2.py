@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/host_firewall.proto\x12\nfairway.v1\"&\n\x16SetHostFirewallRequest\x12\x0c\n\x04obey\x18\x01 \x01(\x08\"%\n\x14SetHostFirewallReply\x12\r\n\x05obeys\x18\x01 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/host_firewall.proto\x12\nfairway.v1\"&\n\x16SetHostFirewallRequest\x12\x0c\n\x04obey\x18\x01 \x01(\x08\"7\n\x14SetHostFirewallReply\x12\r\n\x05obeys\x18\x01 \x01(\x08\x12\x10\n\x08warnings\x18\x02 \x03(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,5 +34,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SETHOSTFIREWALLREQUEST']._serialized_start=41
   _globals['_SETHOSTFIREWALLREQUEST']._serialized_end=79
   _globals['_SETHOSTFIREWALLREPLY']._serialized_start=81
-  _globals['_SETHOSTFIREWALLREPLY']._serialized_end=118
+  _globals['_SETHOSTFIREWALLREPLY']._serialized_end=136
 # @@protoc_insertion_point(module_scope)

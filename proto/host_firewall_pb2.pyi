@@ -3,8 +3,10 @@
 isort:skip_file
 Whether the hosts' own firewalls decide who reaches published ports."""
 
+from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -42,15 +44,21 @@ class SetHostFirewallReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     OBEYS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
     obeys: _builtins.bool
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the published ports that are closed now, by host"""
+
     def __init__(
         self,
         *,
         obeys: _builtins.bool = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["obeys", b"obeys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["obeys", b"obeys", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

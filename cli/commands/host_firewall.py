@@ -13,6 +13,8 @@ from proto.host_firewall_pb2 import SetHostFirewallRequest
 def run(options: argparse.Namespace) -> int:
     request = SetHostFirewallRequest(obey=options.mode == "obey")
     reply = connect(options).ask("set the firewall mode", repeatable=True).SetHostFirewall(request)
+    for warning in reply.warnings:
+        output.warn(warning)
     if options.output == "json":
         output.print_json(output.plain(reply))
     elif reply.obeys:

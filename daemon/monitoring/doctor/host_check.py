@@ -11,6 +11,7 @@ from daemon.leader.leadership import Leadership
 from daemon.leader.reports.conditions import FAILING_PATH_KINDS
 from daemon.monitoring.doctor.host_context import HostContext
 from daemon.monitoring.health.topics.machine import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
+from daemon.monitoring.health.topics.open_ports import closed_ports
 from daemon.monitoring.health.topics.sites import SiteFacts, configured_findings, site_findings, small_path_findings
 from daemon.node.host.description import fairway_version
 from daemon.node.host.listeners import THE_KERNEL
@@ -25,9 +26,11 @@ from net.probes.plan import SMALL_PACKET_BYTES
 from proto.doctor_pb2 import ExamineReply, Finding
 from proto.objects_pb2 import NodeCondition
 from proto.process import background_loops, clock, damaged
+from spec.http.service import INGRESS_PORTS
 
 ROUND_TRIPS = 3
 MEASURING_S_MAX = 1.0
+_ROUTE_PORTS = [Port(protocol, port, port) for protocol, port in INGRESS_PORTS]
 
 
 class HostCheck:
@@ -59,6 +62,7 @@ class HostCheck:
             findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(context)],
             checks=[check.name for check in (CHECKS if context is not None else MACHINE_CHECKS)],
             voter_round_trips_ms=round_trips_ms,
+            closed_ports=closed_ports(facts.published_ports),
             clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),
             containerd_version=context.runtime.version if context is not None else "",
@@ -95,6 +99,7 @@ class HostCheck:
         network = context.network
         now_s = clock.unix_s()
         upstreams = network.upstream_servers()
+        has_routes = network.desired is not None and network.desired.has_routes
         facts: dict[str, Any] = {
             **alert_facts(context),
             "volumes": context.volumes(),
@@ -107,6 +112,7 @@ class HostCheck:
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "published_ports": await trio.to_thread.run_sync(self._port_access, network.open_ports()),
+            "route_ports": await trio.to_thread.run_sync(self._port_access, _ROUTE_PORTS if has_routes else ()),
             "obeys_firewall": network.desired is not None and network.desired.config.obeys_firewall,
             "quarantined_files": [
                 *map(str, await trio.to_thread.run_sync(damaged.quarantined_in, context.identity.folder.parent))

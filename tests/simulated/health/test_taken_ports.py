@@ -75,5 +75,15 @@ def test_ports_obey_the_firewall_on_request(make):
     assert "port 6379/tcp is closed unless the firewall of host-1 admits it" in first
     assert "firewall closes: 6379/tcp\n" in cluster.fairway("doctor", ok=False).stdout
     assert "obey the hosts' firewalls" in cluster.fairway("status").stdout
-    cluster.fairway("network", "firewall", "bypass")
+    assert not cluster.fairway("network", "firewall", "bypass").stderr
     cluster.poll(lambda: not kernel.applied.config.obeys_firewall, "the host has the setting", 5)
+    assert "the firewall of host-1 closes 6379/tcp" in cluster.fairway("network", "firewall", "obey").stderr
+
+
+def test_doctor_says_that_the_firewall_closes_the_ports_of_routes(make, monkeypatch):
+    cluster = make()
+    allow_routes(cluster, monkeypatch)
+    cluster.deploy(app(web=ROUTED))
+    assert "ports of routes" not in cluster.fairway("doctor", ok=False).stdout
+    cluster["host-1"].kernel.firewalls.has_closed_input = True
+    assert "closes ports of routes: 80/tcp, 443/tcp, 443/udp" in cluster.fairway("doctor", ok=False).stdout

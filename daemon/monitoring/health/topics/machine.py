@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from daemon.agent.usage.samples import VolumeSample
 from daemon.monitoring.health.findings import Check, error, format_list, note, warning
 from daemon.monitoring.health.topics.consensus import overload_findings
-from daemon.monitoring.health.topics.open_ports import open_port_findings
+from daemon.monitoring.health.topics.open_ports import open_port_findings, route_port_findings
 from daemon.monitoring.health.topics.other_programs import (
     ADDRESS_POOLS,
     OTHER_PROGRAMS,
@@ -157,6 +157,7 @@ class HostFacts:
     blocking_firewalls: Sequence[str] = ()  # chains that drop what the cluster sends
     ports_taken: Sequence[str] = ()  # published ports on which another program listens, with that program's name
     published_ports: Sequence[PortAccess] = ()  # except those on loopback
+    route_ports: Sequence[PortAccess] = ()  # empty without routes
     obeys_firewall: bool = False
     other_programs: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
@@ -180,6 +181,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
         *_network(facts),
         *other_program_findings(facts.other_programs, facts.blocking_firewalls, in_cluster=facts.in_cluster),
         *open_port_findings(facts.published_ports, facts.obeys_firewall, bool(facts.other_programs.closed_inputs)),
+        *route_port_findings(facts.route_ports),
         *(_dns(facts) if facts.in_cluster else ()),
         *_consensus(facts),
     ]

@@ -24,14 +24,28 @@ def open_port_findings(ports: Sequence[PortAccess], obeys_firewall: bool, has_fi
         return
     if admitted := [_name(port) + _limits(port) for port in ports if any(port.admits.values())]:
         yield shown_note(PACKET_FILTERS, f"published ports that this host's firewall admits: {', '.join(admitted)}")
-    if closed := [port for port in ports if port.admits and not any(port.admits.values())]:
+    if closed := closed_ports(ports):
         yield shown_note(
             PACKET_FILTERS,
-            f"published ports that this host's firewall closes: {_names(closed)}",
+            f"published ports that this host's firewall closes: {', '.join(closed)}",
             "if outside clients need one, open it as for a program of the host",
         )
     if unknown := [port for port in ports if not port.admits]:
         yield shown_note(PACKET_FILTERS, f"published ports that were not examined, and may be open: {_names(unknown)}")
+
+
+def route_port_findings(ports: Sequence[PortAccess]) -> Iterator[Finding]:
+    """`ports` are those of the proxy, for which the firewall always decides."""
+    if closed := closed_ports(ports):
+        yield shown_note(
+            PACKET_FILTERS,
+            f"this host's firewall closes ports of routes: {', '.join(closed)}",
+            "open them, unless clients come through a tunnel or another host",
+        )
+
+
+def closed_ports(ports: Sequence[PortAccess]) -> list[str]:
+    return [_name(port) for port in ports if port.admits and not any(port.admits.values())]
 
 
 def _names(ports: Sequence[PortAccess]) -> str:

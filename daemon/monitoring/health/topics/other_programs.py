@@ -106,7 +106,7 @@ def other_program_findings(programs: OtherPrograms, firewalls: Sequence[str], *,
         yield shown_note(
             PACKET_FILTERS,
             f"another program's firewall decides who reaches routes and the API: {format_list(programs.closed_inputs)}",
-            f"Fairway cannot test them from here; open {_OUTSIDE_PORTS}",
+            f"open {_OUTSIDE_PORTS}",
         )
 
 

@@ -171,9 +171,7 @@ class ServiceHealth:
         )
         advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
         if all(self._has_recovered(slot) for slot in {task.slot for task in looping}):
-            return self._problem(
-                f"{last.meta.name} is ready again, after it kept failing: {end_reason(last)}", advice, last
-            )
+            return self._recovery(last, advice)
         if all(map(succeeded, looping)):
             return self._problem(f"{subject} exiting with code 0, and being restarted", REPEAT_ADVICE, last)
         return self._problem(f"{subject} failing: {end_reason(last)}", advice, last)
@@ -194,7 +192,14 @@ class ServiceHealth:
     def last_crash(self) -> ServiceProblem:
         """Describes the last crash of a restart loop whose earlier crashes are no longer in the store."""
         last = self.crashes[-1]
-        return self._problem(f"{last.meta.name} has failed again: {end_reason(last)}", FAILURE_ADVICE, last)
+        if self._has_recovered(last.slot):
+            return self._recovery(last, FAILURE_ADVICE)
+        return self._problem(f"{last.meta.name} last failed with: {end_reason(last)}", FAILURE_ADVICE, last)
+
+    def _recovery(self, last: objects.Task, advice: str) -> ServiceProblem:
+        return self._problem(
+            f"{last.meta.name} is ready again, after it kept failing: {end_reason(last)}", advice, last
+        )
 
     def oom_kill(self) -> ServiceProblem | None:
         last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)

@@ -279,7 +279,8 @@ def _add_tasks(plan: control.DisasterPlan, store: Store, down_ids: set[str], nam
     lost_tasks = [task for task in store.table(objects.Task) if task.node_id in down_ids and not ended(task)]
     if lost_tasks:
         host_names = _names(sorted({names[task.node_id] for task in lost_tasks}))
-        plan.lost.append(f"{len(lost_tasks)} tasks on {host_names}: they are started again on hosts that are up.")
+        outcome = "they start again on hosts that are up, except those that wait for a volume there"
+        plan.lost.append(f"{len(lost_tasks)} tasks on {host_names}: {outcome}.")
 
 
 def _add_volumes(plan: control.DisasterPlan, store: Store, node_names: Iterable[str]) -> None:
