@@ -46,7 +46,7 @@ class Selection:
 def select(record: FolderRecord, tree: ShippedTree, present: Entries, databases: KnownDatabases) -> Selection:
     """`present` has the volume's entries at the paths that `paths_to_read` names."""
     rules = _Rules(record, tree)
-    old_entries = dict(entries_of(record))
+    old_entries = entries_of(record)
     for path in old_entries.keys() & {*tree.facts.ignored}:  # `git rm --cached` does not mean that it should go
         old_entries[path] = deepcopy(old_entries[path])
         old_entries[path].tracked = False

@@ -112,7 +112,7 @@ class HostCheck:
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "published_ports": await trio.to_thread.run_sync(self._port_access, network.open_ports()),
-            "route_ports": await trio.to_thread.run_sync(self._port_access, _ROUTE_PORTS if has_routes else ()),
+            "route_ports": await trio.to_thread.run_sync(self._port_access, _ROUTE_PORTS if has_routes else []),
             "obeys_firewall": network.desired is not None and network.desired.config.obeys_firewall,
             "quarantined_files": [
                 *map(str, await trio.to_thread.run_sync(damaged.quarantined_in, context.identity.folder.parent))

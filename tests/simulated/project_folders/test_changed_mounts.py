@@ -55,6 +55,21 @@ def test_it_keeps_them_through_down_too(laptop, before, after):
         assert files_in(data_folder(laptop)) == data
 
 
+def test_a_file_that_was_mounted_by_itself_keeps_its_data_within_its_folder(laptop):
+    laptop.compose("./app.db:/app/app.db").write({"app.db": sqlite_file("laptop")}).commit().deploy()
+    laptop.mounted("/app/app.db").write_bytes(rows := sqlite_file("production"))
+    for _ in range(2):
+        laptop.compose(".:/app").deploy()
+        assert laptop.mounted("/app/app.db").read_bytes() == rows
+
+
+def test_the_volume_of_a_slot_is_not_taken_for_a_subfolder(laptop):
+    laptop.compose("./data:/data", **{"x-fairway": {"stateful": True}}).write({"data/a": "1"}).deploy()
+    task = laptop.container().id
+    laptop.deploy()
+    assert laptop.container().id == task
+
+
 def test_code_that_is_no_longer_mounted_replaces_no_task(laptop):
     with_production_data(laptop, LAYOUTS["whole"])
     laptop.compose(*LAYOUTS["data"]).commit().deploy()
