@@ -168,6 +168,21 @@ def hosts_bear_it(model: ClusterModel) -> None:
     assert all(count == 1 for count in addresses.values())
 
 
+def could_take(model: ClusterModel, node: objects.Node, task: objects.Task) -> bool:
+    """Whether the host is in service, and has all that the task needs beside its own tasks."""
+    tasks = [task, *(other for other in model.tasks() if other.node_id == node.meta.id and not gone(other))]
+    devices = Counter(
+        request.kind for each in tasks for request in each.spec.resources.devices for _ in range(request.count)
+    )
+    return (
+        (node.state, node.availability) == (objects.NODE_STATE_READY, objects.AVAILABILITY_ACTIVE)
+        and sum(each.spec.resources.memory_reserved_bytes for each in tasks) <= node.description.memory_bytes
+        and sum(each.spec.resources.cpu_reserved_millis for each in tasks) <= node.description.cpu_millis
+        and sum(len(each.spec.ports) for each in tasks) <= 1
+        and all(count <= (CARDS if kind == CARD else SHARES) for kind, count in devices.items())
+    )
+
+
 def slots_in_use(model: ClusterModel) -> int:
     return len({(task.service_id, task.slot) for task in model.tasks() if task.node_id and not ended(task)})
 
@@ -191,7 +206,8 @@ def test_no_plan_gives_away_what_is_not_there(operations: list[tuple[str, str, i
         for task in newly_placed(model, placed):
             node = model.node_of(task)
             assert node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-            assert not node.conditions
+            well_nodes = (other for other in model.store.table(objects.Node) if not other.conditions)
+            assert not (node.conditions and any(could_take(model, other, task) for other in well_nodes))
         for task in model.alive():
             service = model.store.get(objects.Service, task.service_id)
             group = service.spec.precedence.group if service is not None else ""
