@@ -40,6 +40,12 @@ def test_bad_day_of_a_small_cluster_passes(seed: int) -> None:
     assert run(seed, 0, bad_day=True, small=True).problem == ""
 
 
+@pytest.mark.release(seconds=15)
+def test_an_outage_whose_causes_take_turns_raises_an_alert() -> None:
+    """A host keeps losing power, and whenever it is up, another program has a port there."""
+    assert run(35, bad_day=True, small=True).problem == ""
+
+
 @pytest.mark.release(seconds=350)
 @pytest.mark.parametrize("seeds", RELEASE_SEEDS, ids=lambda seeds: f"{seeds[0]}..{seeds[-1]}")
 def test_many_seeds_pass_and_exercise_every_rule_and_fault(seeds: range) -> None:

@@ -19,6 +19,7 @@ from proto.alerts_pb2 import Alert
 GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
 FLAPPING_WINDOW_S = 600.0  # an episode of a problem counts towards flapping for this long after it has ended
 FLAPPING_EPISODES_MIN = 3
+OUTAGE_WINDOW_S = 60.0  # the episodes of an outage add up sooner, since another cause may fill the gap between them
 
 
 @dataclass
@@ -52,6 +53,13 @@ class Durations:
 
     def flapping(self, key: Key) -> list[tuple[float, float]]:
         """Returns the start and end of a problem's recent episodes, oldest first, if it keeps coming back."""
-        current = [(self.since_s[key], self.last_s[key])] if key in self.since_s else []
-        episodes = [*self._past.get(key, ()), *current]
+        episodes = self._episodes(key)
         return episodes if len(episodes) >= FLAPPING_EPISODES_MIN else []
+
+    def of_outage(self, key: Key, now_s: float) -> list[tuple[float, float]]:
+        """Returns the episodes that count towards the time of a problem which makes clients fail."""
+        return self.flapping(key) or [each for each in self._episodes(key) if now_s - each[1] <= OUTAGE_WINDOW_S]
+
+    def _episodes(self, key: Key) -> list[tuple[float, float]]:
+        current = [(self.since_s[key], self.last_s[key])] if key in self.since_s else []
+        return [*self._past.get(key, ()), *current]

@@ -55,7 +55,9 @@ class Observation:
         The episodes of a flapping problem are added up, except for a user's rule, whose `for` requires one continuous
         episode.
         """
-        episodes = self.durations.flapping(key) if self.problems[key].rule is None else ()
+        problem = self.problems[key]
+        episodes = self.durations.of_outage(key, self.now_s) if problem.outage else self.durations.flapping(key)
+        episodes = episodes if problem.rule is None else []
         return max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
 
     def absent_s(self, key: Key) -> float:

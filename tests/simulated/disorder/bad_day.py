@@ -74,11 +74,13 @@ class BadDay:
         self._undo: list[Undo] = []
         self._culprits: list[str] = []
         self._cured = False
+        self._earlier_alerts: set[str] = set()  # of apps that were deployed broken, which no cure mends
         self._observer = Observer(APP, truth.output_of, partial(cluster.judge.check, Rule.OBSERVED))
 
     def run(self, kinds: Sequence[str]) -> list[str]:
         """Returns the kinds that were possible in this cluster."""
         cluster, choose = self._cluster, self._choose
+        self._earlier_alerts = {*self._truth.open}
         cluster.deploy(compose(len(cluster.hosts)), "--take-over")
         done = [each for each in kinds if each == NO_FAULT or (each in LONG_FAULTS and self._inject(each))]
         due = {each: choose.randrange(STEPS - 2) for each in (SILENCE, NEW_LEADER) if each in kinds}
@@ -104,6 +106,7 @@ class BadDay:
 
         def left() -> list[str]:
             alerts = (each for each in self._truth.open.values() if each["name"] not in _LINGERING)
+            alerts = (each for each in alerts if each["id"] not in self._earlier_alerts)
             return [*self._truth.harms.current, *(f"{each['name']} {each['subject']}" for each in alerts)]
 
         deadline_s = cluster.simulation.now_s + RESOLVED_S_MAX
