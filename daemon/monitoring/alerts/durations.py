@@ -19,7 +19,6 @@ from proto.alerts_pb2 import Alert
 GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
 FLAPPING_WINDOW_S = 600.0  # an episode of a problem counts towards flapping for this long after it has ended
 FLAPPING_EPISODES_MIN = 3
-OUTAGE_WINDOW_S = 60.0  # the episodes of an outage add up sooner, since another cause may fill the gap between them
 
 
 @dataclass
@@ -30,6 +29,7 @@ class Durations:
     last_s: dict[Key, float] = field(default_factory=dict)
     gone_s: dict[Key, float] = field(default_factory=dict)  # when an open alert's problem went away
     _past: dict[Key, list[tuple[float, float]]] = field(default_factory=dict)  # start and end of recent episodes
+    _outages: dict[str, tuple[float, float]] = field(default_factory=dict)  # start and last sight, by group
 
     def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
         """Updates the times from the problems that exist now and the stored alerts."""
@@ -43,6 +43,7 @@ class Durations:
             self.last_s[key] = now_s
         for key in [key for key, last_s in self.last_s.items() if now_s - last_s > GAP_S_MAX]:
             self._past.setdefault(key, []).append((self.since_s.pop(key), self.last_s.pop(key)))
+        self._note_outages(problems.values(), stored, now_s)
         gone = (key for key, alert in stored.items() if key not in problems or not problems[key].keeps_open(alert))
         self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
         for key in list(self._past):
@@ -51,15 +52,21 @@ class Durations:
             if recent := [(start, end) for start, end in self._past.pop(key) if end >= oldest_s]:
                 self._past[key] = recent
 
+    def _note_outages(self, problems: Iterable[Problem], stored: Mapping[Key, Alert], now_s: float) -> None:
+        """An app's outage goes on while its causes take turns. Its time ends when one of their alerts fires."""
+        outages = [problem for problem in problems if problem.outage and not problem.excused]
+        recent = {group: times for group, times in self._outages.items() if now_s - times[1] <= GAP_S_MAX}
+        recent |= {each.group: (recent.get(each.group, (now_s,))[0], now_s) for each in outages}
+        reported = {each.group for each in outages if stored.get(each.key, Alert()).state == Alert.STATE_FIRING}
+        self._outages = {group: times for group, times in recent.items() if group not in reported}
+
+    def outage_s(self, problem: Problem) -> float:
+        """Returns how long the outage that the problem belongs to has lasted without an alert."""
+        start_s, last_s = self._outages.get(problem.group, (0, 0)) if problem.outage else (0, 0)
+        return last_s - start_s
+
     def flapping(self, key: Key) -> list[tuple[float, float]]:
         """Returns the start and end of a problem's recent episodes, oldest first, if it keeps coming back."""
-        episodes = self._episodes(key)
-        return episodes if len(episodes) >= FLAPPING_EPISODES_MIN else []
-
-    def of_outage(self, key: Key, now_s: float) -> list[tuple[float, float]]:
-        """Returns the episodes that count towards the time of a problem which makes clients fail."""
-        return self.flapping(key) or [each for each in self._episodes(key) if now_s - each[1] <= OUTAGE_WINDOW_S]
-
-    def _episodes(self, key: Key) -> list[tuple[float, float]]:
         current = [(self.since_s[key], self.last_s[key])] if key in self.since_s else []
-        return [*self._past.get(key, ()), *current]
+        episodes = [*self._past.get(key, ()), *current]
+        return episodes if len(episodes) >= FLAPPING_EPISODES_MIN else []

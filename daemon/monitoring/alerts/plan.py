@@ -55,10 +55,9 @@ class Observation:
         The episodes of a flapping problem are added up, except for a user's rule, whose `for` requires one continuous
         episode.
         """
-        problem = self.problems[key]
-        episodes = self.durations.of_outage(key, self.now_s) if problem.outage else self.durations.flapping(key)
-        episodes = episodes if problem.rule is None else []
-        return max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
+        episodes = self.durations.flapping(key) if self.problems[key].rule is None else ()
+        own_s = max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
+        return max(own_s, self.durations.outage_s(self.problems[key]))
 
     def absent_s(self, key: Key) -> float:
         """Returns for how long the problem of an open alert has been gone."""

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from proto import objects_pb2 as objects
+from proto.alerts_pb2 import Alert
 from spec import alerts as names
 from tests.disorder.observer import CALM_S_MAX, Observer
 from tests.simulated.disorder.user import User
@@ -80,7 +81,7 @@ class BadDay:
     def run(self, kinds: Sequence[str]) -> list[str]:
         """Returns the kinds that were possible in this cluster."""
         cluster, choose = self._cluster, self._choose
-        self._earlier_alerts = {*self._truth.open}
+        self._earlier_alerts = {alert.meta.id for alert in cluster.store.table(Alert)}
         cluster.deploy(compose(len(cluster.hosts)), "--take-over")
         done = [each for each in kinds if each == NO_FAULT or (each in LONG_FAULTS and self._inject(each))]
         due = {each: choose.randrange(STEPS - 2) for each in (SILENCE, NEW_LEADER) if each in kinds}
