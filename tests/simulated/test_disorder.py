@@ -33,9 +33,10 @@ def test_seed_passes(seed: int) -> None:
 
 
 # 36: a host keeps losing power. 186: the leader changes while an alert is pending. 208: the only voter is off.
-# 249: `ls` asks a leader to which no host has reported yet.
+# 249: `ls` asks a leader to which no host has reported yet. 62: a path fails briefly as an outage ends.
+# 76: an outage gets a second cause.
 @pytest.mark.release(seconds=10)
-@pytest.mark.parametrize("seed", [36, 186, 208, 249])
+@pytest.mark.parametrize("seed", [36, 62, 76, 186, 208, 249])
 def test_bad_day_of_a_small_cluster_passes(seed: int) -> None:
     assert run(seed, 0, bad_day=True, small=True).problem == ""
 

@@ -19,6 +19,7 @@ from proto.alerts_pb2 import Alert
 GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
 FLAPPING_WINDOW_S = 600.0  # an episode of a problem counts towards flapping for this long after it has ended
 FLAPPING_EPISODES_MIN = 3
+TURN_S_MIN = 10.0  # a shorter problem, as just after a host's return, does not take over an outage's time
 
 
 @dataclass
@@ -30,6 +31,7 @@ class Durations:
     gone_s: dict[Key, float] = field(default_factory=dict)  # when an open alert's problem went away
     _past: dict[Key, list[tuple[float, float]]] = field(default_factory=dict)  # start and end of recent episodes
     _outages: dict[str, tuple[float, float]] = field(default_factory=dict)  # start and last sight, by group
+    outage_s: dict[Key, float] = field(default_factory=dict)  # how long an outage has lasted, by its oldest problem
 
     def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
         """Updates the times from the problems that exist now and the stored alerts."""
@@ -59,11 +61,12 @@ class Durations:
         recent |= {each.group: (recent.get(each.group, (now_s,))[0], now_s) for each in outages}
         reported = {each.group for each in outages if stored.get(each.key, Alert()).state == Alert.STATE_FIRING}
         self._outages = {group: times for group, times in recent.items() if group not in reported}
-
-    def outage_s(self, problem: Problem) -> float:
-        """Returns how long the outage that the problem belongs to has lasted without an alert."""
-        start_s, last_s = self._outages.get(problem.group, (0, 0)) if problem.outage else (0, 0)
-        return last_s - start_s
+        oldest = {each.group: each.key for each in sorted(outages, key=lambda each: -self.since_s[each.key])}
+        self.outage_s = {
+            key: now_s - self._outages[group][0]
+            for group, key in oldest.items()
+            if group in self._outages and now_s - self.since_s[key] >= TURN_S_MIN
+        }
 
     def flapping(self, key: Key) -> list[tuple[float, float]]:
         """Returns the start and end of a problem's recent episodes, oldest first, if it keeps coming back."""

@@ -57,7 +57,7 @@ class Observation:
         """
         episodes = self.durations.flapping(key) if self.problems[key].rule is None else ()
         own_s = max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
-        return max(own_s, self.durations.outage_s(self.problems[key]))
+        return max(own_s, self.durations.outage_s.get(key, 0))
 
     def absent_s(self, key: Key) -> float:
         """Returns for how long the problem of an open alert has been gone."""
