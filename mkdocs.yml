@@ -148,6 +148,7 @@ nav:
           - reference/raft.md
           - reference/large-clusters.md
           - reference/performance.md
+          - reference/measurements.md
       - Access:
           - reference/access.md
           - reference/tenants.md

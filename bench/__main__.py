@@ -25,6 +25,7 @@ from bench import (
     maintenance,
     overlay,
     overload,
+    page,
     pull,
     recovery,
     regions,
@@ -38,6 +39,7 @@ from bench.observe import measure as observe
 from bench.raft import measure as raft
 from bench.resilience import measure as resilience
 from bench.scale import measure as scale
+from bench.size import sized
 from bench.table import Report
 from bench.volume import measure as volume
 from lab.layout import LabError
@@ -119,7 +121,7 @@ def main() -> int:
     parser.add_argument(
         "part", nargs="?", choices=list(observe.PARTS), metavar="PART", help="only this part of observe"
     )
-    parser.add_argument("--all", action="store_true", help="all goals in one table; takes about half an hour")
+    parser.add_argument("--all", action="store_true", help="print all goals, and write the manual's measurements")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")
@@ -145,7 +147,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # unwinds the stack, so that cleanup runs
     try:
         if arguments.all:
-            report = goals.measure()
+            report = goals.measure(page_path=sized(page.PATH, None))
         elif arguments.part:
             report = observe.PARTS[arguments.part]()
         elif arguments.name == "scale":

@@ -57,7 +57,7 @@ class Results:
 
 
 def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
-    """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a target, in fewer rounds."""
+    """Measures the named sides ("fairway", "etcd"). `brief` leaves out the reads, and has fewer rounds."""
     rounds = BRIEF_ROUNDS if brief else ROUNDS
     loads = [load for load in LOADS if load[0] == "write" or not brief]
     results = {"fairway": Results(), "etcd": Results()}
@@ -81,11 +81,10 @@ def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
                 if isinstance(member, FairwayMembers):
                     term_before, term_after = member.term_after_burning(BURN_SECONDS)
                     results[member.name].elections.append(term_after - term_before)
-        if not brief:
-            for _ in range(FAILOVERS):
-                time.sleep(SETTLE_SECONDS)
-                for member in members:
-                    results[member.name].frozen_seconds.append(member.failover_seconds(signal.SIGSTOP))
+        for _ in range(FAILOVERS):
+            time.sleep(SETTLE_SECONDS)
+            for member in members:
+                results[member.name].frozen_seconds.append(member.failover_seconds(signal.SIGSTOP))
     for side_class in side_classes:
         with side_class(FOLDER) as member:  # new members: the loads have left more objects on the faster side
             _measure_with_objects(member, results[member.name])

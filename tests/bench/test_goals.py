@@ -1,9 +1,11 @@
-"""The table of all goals: which rows it takes, and that nothing unmeasured passes."""
+"""The table of all goals and the manual's page: which rows they take, and that nothing unmeasured passes."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from bench import goals, start
-from bench.table import Report
+from bench.table import Report, Row
 from lab.layout import LabError
 
 
@@ -35,3 +37,32 @@ def test_a_part_that_misses_a_bar_keeps_its_notes() -> None:
         return goals.Part("start", lambda: report, (start.RUNC,))
 
     assert goals.measure([noted(1.0), noted(0.1)]).notes[:-1] == ["start: at 0.1"]
+
+
+def test_the_page_has_every_measured_row_and_marks_missed_goals(tmp_path: Path) -> None:
+    rows = [
+        Row("one write", "ms", [1.234, 1.5, 0.9], "etcd", [1.0], "etcd / fairway", 0.81, "at least 1.2", False),
+        Row("a | b", "1/s", [66812.0], "other", [0.0], "", None, "at least 1", True),
+        Row("a size that was left out", "s", [], "etcd", [], "", None),
+    ]
+    path = tmp_path / "measurements.md"
+    goals.measure([goals.Part("raft", lambda: Report("raft", "Writes", rows, ["Two\nlines."]), ("etcd",))], path)
+    assert path.read_text().partition("## raft\n")[2].splitlines() == [
+        "",
+        "Writes.",
+        "",
+        "| Work | Unit | Fairway | Compared with | Ratio | Goal |",
+        "| --- | --- | --- | --- | --- | --- |",
+        "| one write | ms | 1.23 (0.9 to 1.5) | etcd: 1 | etcd / fairway: 0.81 | at least 1.2: **missed** |",
+        r"| a \| b | 1/s | 66,800 | other: 0 |  |  |",
+        "",
+        "- Two lines.",
+    ]
+
+
+def test_a_run_with_an_unmeasured_goal_keeps_the_earlier_page(tmp_path: Path) -> None:
+    path = tmp_path / "measurements.md"
+    path.write_text("earlier figures")
+    report = goals.measure([starts(1.0), starts(1.0, "nobody")], path)
+    assert path.read_text() == "earlier figures"
+    assert "is unchanged" in report.text()
