@@ -15,7 +15,6 @@ from pathlib import Path
 
 from bench import balance, busy, cli, deploy, dns, fetch, host_loss, idle, page, rollout, start
 from bench.ingress import measure as ingress
-from bench.ingress.peers import NAMES, SIDECARS
 from bench.raft import measure as raft
 from bench.scale import measure as scale
 from bench.table import Report, Row
@@ -40,7 +39,7 @@ PARTS = (
     Part("idle", partial(idle.measure, ["fairway"])),
     Part("busy", partial(busy.measure, ["fairway", "swarm", "nomad"])),
     Part("host-loss", partial(host_loss.measure, ())),
-    Part("ingress", partial(ingress.measure, INGRESS_PEERS), (NAMES["envoy+"], NAMES["traefik+"], SIDECARS)),
+    Part("ingress", partial(ingress.measure, INGRESS_PEERS)),
     Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), ("direct",)),
     Part("dns", partial(dns.measure, ["fairway", "dnsmasq"], 2)),
     Part("raft", partial(raft.measure, ["fairway", "etcd"], brief=True)),

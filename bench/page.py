@@ -24,7 +24,7 @@ A figure is the median of its turns, followed by their range. [Performance](perf
 _COLUMNS = ("Work", "Unit", "Fairway", "Compared with", "Ratio", "Goal")
 
 
-def write(reports: Sequence[Report], path: Path = PATH) -> None:
+def write(reports: Sequence[Report], path: Path) -> None:
     header = _HEADER.format(version=importlib.metadata.version("fairway"), machine=_machine())
     path.write_text("\n".join([header, *map(_section, reports)]))
 
