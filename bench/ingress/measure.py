@@ -109,10 +109,10 @@ def measure(sides: Sequence[str]) -> Report:
         uploads = upload_rates(hosts[0].network, host_network(lab, "host-1"), UPLOADS, Path(folder))
         times = change_times(side, parse(_app(client_cores), "ingress.yaml", Path(folder), {}).spec, hosts, CHANGES)
     report.rows = [*_load_rows(results), _upload_row(uploads), *_change_rows(times)]
+    print(f"Profiles by function are in {PROFILES}.", file=sys.stderr)
     report.notes += [
-        f"Profiles by function are in {PROFILES}.",
-        f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend. Memory is PSS,",
-        "so Envoy's program counts in parts: all Envoys of this machine share it.",
+        f"{RUNS} turns of {SECONDS} s. Each proxy has one thread, on a core without client and backend.",
+        "Memory is PSS, so Envoy's program counts in parts: all Envoys of this machine share it.",
         "A ratio is the median of the turns' ratios.",
         f"HTTPS is HTTP/1.1 with TLS. HTTP/2 has TLS too, and {HTTP2_CONNECTIONS} connections.",
         "+: with metrics, retries and timeouts, which every route has. The bare Envoy only forwards.",
