@@ -154,6 +154,7 @@ class Call(VoterContext):
         access = replace(self.access_now(), to_build=frozenset(to_build))
         view = planning_view(unfiltered_draft.store, access)
         draft = Draft(view, unfiltered_draft.now_unix_ms, unfiltered_draft.new_id)
+        draft.jumped_unix_ms = unfiltered_draft.jumped_unix_ms
         value = plan(draft)
         builder = draft.builder()
         check_writes(unfiltered_draft.store, access, builder.changes(unfiltered_draft.store.get))

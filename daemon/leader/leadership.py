@@ -21,6 +21,7 @@ import trio
 from daemon.leader.autoscaler import Autoscaler, is_autoscaled
 from daemon.leader.canary import CanaryController
 from daemon.leader.clock_jumps.controller import ClockJumpController
+from daemon.leader.clock_jumps.forward import ForwardJumps
 from daemon.leader.compared_rollouts import ComparedRollouts
 from daemon.leader.copies import has_running_copy, plan_copies_gone
 from daemon.leader.faults.controller import FaultController
@@ -203,7 +204,7 @@ class Leadership:
                 await trio.sleep(RESTART_BACK_OFF_S)
 
     async def _run_term(self, previous_leader: tuple[str, float] | None, feature_loops: Sequence[TermLoops]) -> None:
-        writer = Writer(self._member, clock.unix_ms, new_id, self._check)
+        writer = Writer(self._member, clock.unix_ms, new_id, self._check, ForwardJumps().last_unix_ms)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(
             writer,

@@ -86,8 +86,14 @@ class Writer:
     """Serialises all of the leader's writes to the store."""
 
     def __init__(
-        self, member: Member, now_unix_ms: Callable[[], int], new_id: Callable[[], str], check: Check = lambda *_: None
+        self,
+        member: Member,
+        now_unix_ms: Callable[[], int],
+        new_id: Callable[[], str],
+        check: Check = lambda *_: None,
+        jumped_unix_ms: Callable[[], int] = lambda: 0,
     ) -> None:
+        self.jumped_unix_ms = jumped_unix_ms  # when the clock last jumped forward
         self._member = member
         self._check = check
         self._now_unix_ms = now_unix_ms
@@ -194,6 +200,7 @@ class Writer:
         try:
             actor = change.actor
             draft = Draft(self.store, self._now_unix_ms(), self._new_id)
+            draft.jumped_unix_ms = self.jumped_unix_ms()
             if isinstance(actor, str):
                 change.value = change.plan(draft)
                 builder = draft.builder()

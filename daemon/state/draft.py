@@ -55,6 +55,7 @@ class Draft:
         self._undo: dict[tuple[str, str], tuple[Message | None, Message | None] | None] | None = None
         self.store = store
         self.now_unix_ms = now_unix_ms
+        self.jumped_unix_ms = 0  # when the leader's clock last jumped forward; running timers start again then
         self.new_id = new_id
         self.wake_at_unix_ms: int | None = None
         self._changed: dict[tuple[str, str], Message | None] = {}

@@ -43,7 +43,9 @@ def checked_plan(work_queue: WorkQueue, draft: Draft) -> Pass:
         return planned
     with _clean_slots_from(math.inf):
         ids = itertools.chain(drawn, map("missed-{}".format, itertools.count()))
-        full = run_pass(plan, Draft(store, now_unix_ms, ids.__next__), boundary=work_queue.boundary)
+        full_draft = Draft(store, now_unix_ms, ids.__next__)
+        full_draft.jumped_unix_ms = draft.jumped_unix_ms
+        full = run_pass(plan, full_draft, boundary=work_queue.boundary)
     ours, theirs = (
         {(change.table, change.id): change.after for change in each.builder.changes(store.get)}
         for each in (planned, full)

@@ -21,6 +21,22 @@ services:
     deploy: {mode: replicated-job}
     x-fairway: {schedule: {cron: "* * * * *"}}
 """
+SLOW_START = """
+name: site
+services:
+  web:
+    image: static-web:1
+    healthcheck: {test: [CMD, sleep, "20"], timeout: 30s}
+"""
+CANARY = """
+name: site
+services:
+  web:
+    image: static-web:1
+    environment: {{ROUND: "{round}"}}
+    deploy: {{replicas: 2}}
+    x-fairway: {{rollout: {{strategy: canary, steps: [{{share: 50%, wait: 1m}}]}}}}
+"""
 either_way = pytest.mark.parametrize("jump_s", [HOUR_S, -HOUR_S], ids=["forward", "back"])
 
 
@@ -44,6 +60,29 @@ def test_update_ends_in_time_through_a_jump(cluster: Cluster, jump_s: int, whose
         cluster.simulation.later(2, lambda host=host: host.jump_clock(jump_s))
     cluster.deploy(APP.format(round=2, replicas=4), "--timeout", "60s")
     assert [task.generation for task in cluster.serving(WEB)] == [2] * 4
+
+
+def test_jump_forward_does_not_cut_the_settle_time_short(cluster: Cluster) -> None:
+    cluster.simulation.later(10, lambda: jump_all(cluster, HOUR_S))
+    began_s = cluster.simulation.now_s
+    cluster.deploy(APP.format(round=1, replicas=1), "--settle", "30s")
+    assert 30 <= cluster.simulation.now_s - began_s < 45
+
+
+def test_jump_forward_does_not_fail_a_task_that_is_still_starting(cluster: Cluster) -> None:
+    cluster.simulation.later(10, lambda: jump_all(cluster, HOUR_S))
+    cluster.deploy(SLOW_START)
+    assert len(cluster.serving(WEB)) == 1
+
+
+def test_jump_forward_does_not_cut_the_step_of_a_canary_short(cluster: Cluster) -> None:
+    cluster.deploy(CANARY.format(round=1))
+    cluster.deploy(CANARY.format(round=2), "--detach")
+    cluster.sleep(10)
+    jump_all(cluster, HOUR_S)
+    cluster.sleep(40)
+    assert sorted(task.generation for task in cluster.serving(WEB)) == [1, 2]
+    cluster.wait_stored(lambda: {task.generation for task in cluster.serving(WEB)} == {2}, "the rollout goes on", 60)
 
 
 @either_way

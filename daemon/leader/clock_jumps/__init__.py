@@ -1,1 +1,1 @@
-"""Corrects stored times after the leader's clock has gone back."""
+"""Starts running timers again after the leader's clock has jumped."""

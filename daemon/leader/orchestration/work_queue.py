@@ -53,6 +53,7 @@ class WorkQueue:
         self._slice_weight_max = slice_weight_max
         self._table_watchers: dict[type[Message], tuple[Table[Any], Changed[Any]]] = {}
         self._now_unix_ms = 0
+        self._jumped_unix_ms = 0
         self._due_scope = Scope()
         self._round: deque[str] = deque()  # the services of `_due_scope` that this round has yet to plan
         self._round_unix_ms = 0
@@ -96,6 +97,9 @@ class WorkQueue:
         now_unix_ms = draft.now_unix_ms
         self._collect(now_unix_ms)
         due_scope = self._due_scope
+        if draft.jumped_unix_ms != self._jumped_unix_ms:  # the timers of all rollouts start again
+            self._jumped_unix_ms = draft.jumped_unix_ms
+            due_scope.add(Scope.everything(self.store))
         if not self._round:
             self._round.extend(sorted(due_scope.services, key=self._urgency))
             self._round_unix_ms = now_unix_ms

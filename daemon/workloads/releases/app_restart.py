@@ -112,7 +112,7 @@ def _outcome(draft: Draft, app: App) -> Outcome:
     for name, generation in awaited.items():
         step.services[name].generation = generation
     services = services_of(draft.store, app)
-    evaluator = Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
+    evaluator = Judge(draft.store, services, step, draft.now_unix_ms, settle=True, jumped_unix_ms=draft.jumped_unix_ms)
     outcomes = {name: evaluator.service(services[name]) for name in step.changed if name in services}
     for name, outcome in outcomes.items():
         if outcome not in (GOING, DONE):  # it has failed, or has waited too long

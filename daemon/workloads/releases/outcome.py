@@ -44,7 +44,9 @@ class Outcome:
 GOING, DONE, UNFINISHED = map(Outcome, (Release.STATE_GOING, Release.STATE_DONE, Release.STATE_UNFINISHED))
 
 
-def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: int, *, settle: bool = True) -> Outcome:
+def outcome_of(
+    store: Store, app: objects.App, release: Release, now_unix_ms: int, *, settle: bool = True, jumped_unix_ms: int = 0
+) -> Outcome:
     """Evaluates the app's current release.
 
     With `settle`, a new task must stay ready for a while. Without it, a task that is ready at its first try counts at
@@ -55,7 +57,7 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
         return UNFINISHED
     if removed := set(app.starting) - services.keys():
         return _failed(f"{min(removed)} was removed before it took over")
-    evaluator = Judge(store, services, release, now_unix_ms, settle)
+    evaluator = Judge(store, services, release, now_unix_ms, settle, jumped_unix_ms=jumped_unix_ms)
     outcomes = {name: evaluator.service(services[name]) for name in sorted(release.changed) if name in services}
     for name, outcome in outcomes.items():
         if outcome.state == Release.STATE_FAILED:
@@ -67,12 +69,12 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
     return GOING if outcome == DONE and _awaits_switch(services) else outcome
 
 
-def unstarted_services(store: Store, app: objects.App, release: Release, now_unix_ms: int) -> set[str]:
+def unstarted_services(draft: Draft, app: objects.App, release: Release) -> set[str]:
     """Returns the names of the services that the switch still waits for, or that have been removed."""
     if release.state == Release.STATE_DONE:
         return set()
-    services = services_of(store, app)
-    evaluator = Judge(store, services, release, now_unix_ms, True)
+    services = services_of(draft.store, app)
+    evaluator = Judge(draft.store, services, release, draft.now_unix_ms, True, jumped_unix_ms=draft.jumped_unix_ms)
     return {name for name in app.starting if name not in services or not evaluator.can_take_over(services[name])}
 
 
@@ -154,7 +156,8 @@ def _current_tasks(store: Store, service: objects.Service) -> list[objects.Task]
 class Judge:
     """Evaluates the services of one release, or of a change that is treated like one.
 
-    For `settle`, see `outcome_of`. Tries and time limits count from `since_unix_ms`, if it is set.
+    For `settle`, see `outcome_of`. Tries and time limits count from `since_unix_ms`, if it is set. Timers start again
+    at `jumped_unix_ms`, the last jump forward of the leader's clock.
     """
 
     store: Store
@@ -164,6 +167,7 @@ class Judge:
     settle: bool
     since_unix_ms: int = 0
     awaits_steps: bool = True
+    jumped_unix_ms: int = 0
 
     @property
     def began_unix_ms(self) -> int:
@@ -244,9 +248,9 @@ class Judge:
         needed_ms = self._settle_ms(service, task) if (self.settle and is_new) or task.attempt else 0
         if task.attempt >= tries_max(service.spec) and self.release.state == Release.STATE_FAILED:
             needed_ms = max(needed_ms, RECOVERY_MS)
+        ready_unix_ms = self._changed_at(task)
         # The age is negative if the leader's clock was set back.
-        has_settled = abs(self.now_unix_ms - task.meta.updated_unix_ms) >= needed_ms
-        return None if has_settled else task.meta.updated_unix_ms + needed_ms
+        return None if abs(self.now_unix_ms - ready_unix_ms) >= needed_ms else ready_unix_ms + needed_ms
 
     def can_take_over(self, service: objects.Service) -> bool:
         """Returns whether the service can take over from the previous release.
@@ -303,9 +307,11 @@ class Judge:
         release_start_unix_ms = (
             self.since_unix_ms or self.release.resumed_unix_ms or self.began_unix_ms or self.now_unix_ms
         )
-        return max(
-            [release_start_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in satisfying_tasks)]
-        )
+        changes = (task.meta.updated_unix_ms for task in satisfying_tasks)
+        return max([release_start_unix_ms, self._migrated_unix_ms, self.jumped_unix_ms, *changes])
+
+    def _changed_at(self, task: objects.Task) -> int:
+        return max(task.meta.updated_unix_ms, self.jumped_unix_ms)
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
         """Returns whether the task has made no progress for too long.
@@ -369,7 +375,7 @@ class Judge:
         if not has_completed and (is_implied or any(other.interrupted or not ended(other) for other in earlier)):
             return False
         waits_long = has_completed and (self.release.roll_back_on_failure or has_completed_before(service, earlier))
-        return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if waits_long else STEP_MS_MAX)
+        return self.now_unix_ms - self._changed_at(task) < (PROGRESS_MS_MAX if waits_long else STEP_MS_MAX)
 
     @property
     def _chosen_settle_ms(self) -> int | None:

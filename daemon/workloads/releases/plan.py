@@ -46,7 +46,7 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
         return
     if release.state == Release.STATE_GOING and _record_poll_time(draft, release):
         return
-    outcome = outcome_of(draft.store, app, release, draft.now_unix_ms)
+    outcome = outcome_of(draft.store, app, release, draft.now_unix_ms, jumped_unix_ms=draft.jumped_unix_ms)
     fails = outcome.state == Release.STATE_FAILED and release.state == Release.STATE_GOING
     if fails and release.roll_back_on_failure:
         details = {"failed_release": str(release.number)}

@@ -38,7 +38,7 @@ def plan_steps(draft: Draft, app_id: str) -> None:
         draft.edit(app).ClearField("starting")
         return
     release = current_release(draft.store, app)
-    unstarted = unstarted_services(draft.store, app, release, draft.now_unix_ms)
+    unstarted = unstarted_services(draft, app, release)
     _switch(draft, services, [*map(draft.edit, transitioning)], unstarted)
     retiring = [
         service for service in transitioning if service.transition.retiring and not _is_needed_by_run(draft, service)

@@ -46,7 +46,9 @@ class Judgement:
     wake_at_unix_ms: int | None = None  # when the verdict may change without a change in the store
 
 
-def judge_change(store: Store, request: VerdictRequest, began_unix_ms: int, now_unix_ms: int) -> Judgement:
+def judge_change(
+    store: Store, request: VerdictRequest, began_unix_ms: int, now_unix_ms: int, jumped_unix_ms: int
+) -> Judgement:
     """`began_unix_ms` is when the command began to wait. Raises Refused if the caller sees no such app."""
     found = [
         service for service in find_services(store, "", request.app) if request.tenant in ("", service.meta.tenant)
@@ -55,7 +57,7 @@ def judge_change(store: Store, request: VerdictRequest, began_unix_ms: int, now_
     if app is None:
         raise Refused(f"there is no app {request.app!r}; `fairway ls` lists them", Kind.NOT_FOUND)
     services = {service.meta.name: service for service in found if service.meta.tenant == app.meta.tenant}
-    return _Change(store, request, app, services, began_unix_ms, now_unix_ms).judgement()
+    return _Change(store, request, app, services, began_unix_ms, now_unix_ms, jumped_unix_ms).judgement()
 
 
 @dataclass(frozen=True)
@@ -66,6 +68,7 @@ class _Change:
     services: Mapping[str, Service]  # all of the app, also those that are leaving
     began_unix_ms: int
     now_unix_ms: int
+    jumped_unix_ms: int
 
     def judgement(self) -> Judgement:
         if (interference := self._interference()) is not None:
@@ -181,7 +184,8 @@ class _Change:
 
     @cached_property
     def _release_judge(self) -> Judge:
-        judge = Judge(self.store, services_of(self.store, self.app), self._release, self.now_unix_ms, settle=True)
+        services = services_of(self.store, self.app)
+        judge = Judge(self.store, services, self._release, self.now_unix_ms, True, jumped_unix_ms=self.jumped_unix_ms)
         # A release that had failed before the command gets new tries and time limits.
         return judge if self.request.release_was_going else replace(judge, since_unix_ms=self.began_unix_ms)
 
@@ -201,6 +205,7 @@ class _Change:
             settle=True,
             since_unix_ms=self.began_unix_ms,
             awaits_steps=False,
+            jumped_unix_ms=self.jumped_unix_ms,
         )
 
     @cached_property

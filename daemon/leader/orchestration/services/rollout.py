@@ -228,7 +228,7 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
         return not limits.stopped
     rollout = service.rollout
     now = draft.now_unix_ms
-    settled_unix_ms = 0 if counts.unsettled else rollout.settled_unix_ms or now
+    settled_unix_ms = 0 if counts.unsettled else max(rollout.settled_unix_ms or now, draft.jumped_unix_ms)
     if settled_unix_ms != rollout.settled_unix_ms:
         service = draft.edit(service)
         service.rollout.settled_unix_ms = settled_unix_ms
