@@ -182,7 +182,7 @@ def app_change(choose: random.Random, operator: Asked, model: Model, app: AppMod
             case "remove":
                 await remove(operator, app)
             case "remove service":
-                await _remove(operator, "RemoveService", control.RemoveServiceRequest(service=name))
+                await remove_service(operator, name)
                 app.service_removed(service)
             case "trigger":
                 request_id = secrets.token_hex(13)
@@ -212,6 +212,10 @@ async def _run_once(operator: Asked, service: str) -> None:
         if found and found[0].service.runs and found[0].service.runs[0].outcome:
             break
         await trio.sleep(RUN_POLL_SECONDS)
+    await remove_service(operator, name)
+
+
+async def remove_service(operator: Asked, name: str) -> None:
     await _remove(operator, "RemoveService", control.RemoveServiceRequest(service=name))
 
 

@@ -14,7 +14,7 @@ from proto import objects_pb2 as objects
 from tests.churn.operator import code_of
 from tests.disorder import apps
 from tests.disorder.apps import mark_of
-from tests.disorder.clients import REFUSED, Asked, Steer, change_host, deploy, remove, scale
+from tests.disorder.clients import REFUSED, Asked, Steer, change_host, deploy, remove, remove_service, scale
 from tests.disorder.model import Model
 
 Rollout = objects.Rollout
@@ -30,6 +30,15 @@ async def finish(operator: Asked, model: Model, back_seconds_max: float) -> None
         await trio.sleep(STEP_SECONDS)
         if await finish_step(operator, model, mend=waited > back_seconds_max):
             return
+
+
+async def remove_broken_leftovers(operator: Asked, model: Model) -> None:
+    """A service that its file no longer has stays while the app's release has not worked, even if it fails."""
+    for view in (await operator.call("ListServices", control.ListServicesRequest())).services:
+        service = view.service
+        wanted = model.at(service.app, service.meta.name, mark_of(service.spec.container.labels)[1])
+        if wanted is not None and wanted.breaks and service.meta.name not in model.app(service.app).services:
+            await remove_service(operator, f"{service.app}/{service.meta.name}")
 
 
 async def remove_all(operator: Asked, model: Model) -> None:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import Alert
 from spec import alerts as names
 from tests.disorder.observer import CALM_S_MAX, Observer
 from tests.simulated.disorder.user import User
@@ -75,13 +74,11 @@ class BadDay:
         self._undo: list[Undo] = []
         self._culprits: list[str] = []
         self._cured = False
-        self._earlier_alerts: set[str] = set()  # of apps that were deployed broken, which no cure mends
         self._observer = Observer(APP, truth.output_of, partial(cluster.judge.check, Rule.OBSERVED))
 
     def run(self, kinds: Sequence[str]) -> list[str]:
         """Returns the kinds that were possible in this cluster."""
         cluster, choose = self._cluster, self._choose
-        self._earlier_alerts = {alert.meta.id for alert in cluster.store.table(Alert)}
         cluster.deploy(compose(len(cluster.hosts)), "--take-over")
         done = [each for each in kinds if each == NO_FAULT or (each in LONG_FAULTS and self._inject(each))]
         due = {each: choose.randrange(STEPS - 2) for each in (SILENCE, NEW_LEADER) if each in kinds}
@@ -107,7 +104,6 @@ class BadDay:
 
         def left() -> list[str]:
             alerts = (each for each in self._truth.open.values() if each["name"] not in _LINGERING)
-            alerts = (each for each in alerts if each["id"] not in self._earlier_alerts)
             return [*self._truth.harms.current, *(f"{each['name']} {each['subject']}" for each in alerts)]
 
         deadline_s = cluster.simulation.now_s + RESOLVED_S_MAX

@@ -25,7 +25,7 @@ from proto.rules.metadata import TOO_FAST
 from tests.churn.operator import CALL_SECONDS_MAX, POLL_SECONDS, RETRIED, code_of
 from tests.disorder import apps, clients, judging
 from tests.disorder.clients import RETRY_SECONDS_MAX, Clients
-from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove_all
+from tests.disorder.finishing import QUIET_SECONDS_MAX, activate, finish, remove_all, remove_broken_leftovers
 from tests.disorder.model import AppModel, Model, held
 from tests.simulated.disorder.bad_day import BadDay, random_kinds
 from tests.simulated.disorder.faults import Faults
@@ -119,6 +119,7 @@ class Disorder:
         simulation.call(finish, self._operator, model, BACK_S_MAX, seconds_max=WAIT_S_MAX)
         self._converge()
         if bad_day:
+            simulation.call(remove_broken_leftovers, self._operator, model)
             cluster.judge.waive(Rule.RECOVERY)  # it does not know of faults inside tasks, and would miss their end
             self.faults.counts.update(BadDay(cluster, self._truth).run(random_kinds(self._choose)))
             self._converge()
