@@ -105,10 +105,10 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
     """Checks the secrets, configs, volumes and networks that services use.
 
     Each must belong to the service's app, be named in the caller's grant, or already be in use by the app. A use
-    that was taken out of the grant keeps only its present version.
+    that was taken out of the grant keeps only its present version. A name that has another owner now is a new use.
     """
     written_objects = {change.id: change.after for change in changes if change.after is not None}
-    names_in_use: dict[str, set[str]] = {}  # by app, with the objects' ids
+    names_in_use: dict[str, set[tuple[str, str] | str]] = {}  # by app: names with their owners, and ids
     withdrawn = {use for grant in access.rights.grants for use in grant.withdrawn_uses}
 
     def used_by(service: objects.Service) -> list[Any]:
@@ -130,10 +130,11 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
                         for service in deployed_services
                         if not service.removing
                         for used in used_by(service)
-                        for name in (use_name(used), used.meta.id)
+                        for name in ((use_name(used), used.app), used.meta.id)
                     }
                 name = use_name(stored)
-                if (stored.meta.id if name in withdrawn else name) not in names_in_use[service.app]:
+                in_use = names_in_use[service.app]
+                if stored.meta.id not in in_use and (name in withdrawn or (name, stored.app) not in in_use):
                     raise _not_granted(access, service, name)
 
 

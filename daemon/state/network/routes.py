@@ -48,7 +48,7 @@ def routed_services(store: Store) -> list[objects.Service]:
 
 
 def published_routes(store: Store) -> Iterator[objects.Service]:
-    return filter(has_routes, map(as_published, store.table(objects.Service).where(_may_have_routes)))
+    return filter(has_routes, map(as_published, store.table(objects.Service).where(may_have_routes)))
 
 
 def published_mesh_routes(store: Store) -> Iterator[Route]:
@@ -61,7 +61,7 @@ def may_have_mesh_routes(service: objects.Service) -> bool:
     return bool(service.spec.http.mesh.routes or service.transition.kept_http.mesh.routes)
 
 
-def _may_have_routes(service: objects.Service) -> bool:
+def may_have_routes(service: objects.Service) -> bool:
     return has_routes(service) or in_transition(service)
 
 

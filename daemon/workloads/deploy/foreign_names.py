@@ -1,7 +1,4 @@
-"""Warns when an app begins to use another app's secret, config, volume or network. Pure.
-
-It also warns when a *preview* (a temporary app that expires) already serves one of the app's domains.
-"""
+"""Warns when an app begins to use another app's secret, config, volume or network. Pure."""
 
 from __future__ import annotations
 
@@ -9,14 +6,11 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from daemon.state.files import format_file_kind
-from daemon.state.network.routes import routed_services
 from daemon.state.tasks.services import external_name
-from daemon.state.tenants import grants_in
+from daemon.state.tenants import app_grants
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
-from proto.rules.roles import covers_app
 from raft.store import Store
-from raft.view import caller_view
 from spec.http.files import all_files
 
 
@@ -29,9 +23,8 @@ def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> It
         is_prefixed_with_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
         if owner in ("", app.name) or is_prefixed_with_owner:
             continue
-        if kind_name in ("secret", "config") or _has_own_grant(store, tenant, owner):
+        if kind_name in ("secret", "config") or any(app_grants(store, tenant, owner)):
             yield f"the external {kind_name} {name} belongs to app {owner}, so whoever deploys that app controls it"
-    yield from _preview_warnings(caller_view(store), tenant, app)
 
 
 def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
@@ -43,20 +36,3 @@ def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Ite
         for kind, ids in kinds:
             for stored in filter(None, (store.get(kind, object_id) for object_id in ids.values())):
                 yield kind.__name__.lower(), external_name(stored), stored.app
-
-
-def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
-    """Returns whether some account has a role that is limited to apps, and covers this one."""
-    grants = (grant for account_grants in grants_in(store) for grant in account_grants)
-    return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)
-
-
-def _preview_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
-    domains = {domain for spec in app.services.values() for route in spec.http.routes for domain in route.hosts}
-    if domains:
-        for service in routed_services(store):
-            other = store.table(objects.App).unique("name", (service.meta.tenant, service.app))
-            if other and other.lifetime_ms and other.meta.tenant == tenant and service.app != app.name:
-                routes = () if service.removing else service.spec.http.routes
-                for domain in sorted(domains.intersection(domain for route in routes for domain in route.hosts)):
-                    yield f"the preview {service.app} also answers for {domain}; `fairway rm {service.app}` ends that"

@@ -55,6 +55,7 @@ from daemon.workloads.deploy.spec_resolution import (
 )
 from daemon.workloads.deploy.warnings import warnings_of
 from daemon.workloads.deploy.zones import check_zones, zone_warnings
+from daemon.workloads.previews.routes import take_hosts_from_previews
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import LIFE_CYCLE_LEVEL
@@ -166,6 +167,7 @@ def plan_deploy(
     deploy.reply.losses.extend(losses_of(draft, deploy.stored_app, deploy.app.services, cipher, whole_app=not only))
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))
+    deploy.reply.warnings.extend(() if is_preview else take_hosts_from_previews(draft, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(foreign_name_warnings(store, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(
         outside_caller_warnings(store, deploy.tenant, deploy.app, seen_calls, whole_app=not only)

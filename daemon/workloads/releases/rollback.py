@@ -45,6 +45,7 @@ from daemon.workloads.deploy.switch import protections_of
 from daemon.workloads.deploy.zones import settle_slots
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from daemon.workloads.previews.checks import check_earlier_routes
+from daemon.workloads.previews.routes import take_hosts_from_previews
 from daemon.workloads.releases.record import plan_release
 from daemon.workloads.releases.variables import keep_variables, variable_warnings
 from proto import control_pb2 as control
@@ -90,6 +91,8 @@ def plan_rollback(
     _check(store, app, target, running)
     if stored.lifetime_ms:
         check_earlier_routes(store, app)
+    else:
+        reply.warnings.extend(take_hosts_from_previews(draft, app.tenant, app))
     version = f"release {target.number}"
     reply.warnings.extend(variable_warnings(app.services, present_specs, rollback.kept_variables, version))
     reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
