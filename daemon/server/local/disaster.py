@@ -27,7 +27,7 @@ from daemon.operations.backup.data.stored_state import StoredState
 from daemon.operations.backup.data.targets import checked_access
 from daemon.server.assembly.parts import Parts
 from daemon.server.local.lost_identity import LostIdentity
-from daemon.server.local.lost_state import require_no_other_state, silent_voters_warning
+from daemon.server.local.lost_state import require_no_other_state
 from daemon.server.machine import Machine
 from net.addresses import tunnel_mac
 from proto import control_pb2 as control
@@ -124,13 +124,13 @@ class LocalDisaster:
         if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost_identity.is_lost)):
             raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
         if parts is not None:
-            unresponsive_voters = await require_no_other_state(parts, "restore")
+            losses = await require_no_other_state(parts, "restore")
             membership = parts.identity.membership
             request.address = request.address or parts.voter_directory.own_address()
             former_node = await trio.to_thread.run_sync(
                 find_former_node, request, backup, membership.node_name, membership.cluster_id
             )
-            return former_node, [silent_voters_warning(unresponsive_voters)] if unresponsive_voters else []
+            return former_node, losses
         if await trio.to_thread.run_sync(lost_identity.is_lost):
             await trio.to_thread.run_sync(lost_identity.prepare_replacement)
             return await trio.to_thread.run_sync(

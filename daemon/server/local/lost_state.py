@@ -20,6 +20,7 @@ from daemon.agent.session.leader_search import Leader
 from daemon.monitoring.doctor.raft_status_plan import UP_ROLES
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.fan_out import ask_each
+from daemon.operations.backup.cluster.recover import has_new_log
 from daemon.operations.backup.cluster.takeover import who_took_over
 from daemon.server.assembly.parts import Parts
 from proto.host_pb2 import RaftMember, ReadRaftRequest
@@ -103,7 +104,7 @@ def lacks_state(parts: Parts) -> bool:
 
 
 async def require_no_other_state(parts: Parts, action: str) -> list[str]:
-    """Raises Refused if another voter has the state. Returns the names of the voters that do not answer."""
+    """Raises Refused if another voter has the state. Returns the other copies that may be newer, as losses."""
     answers = await _read_raft_statuses(parts)
     if leaders := [node_id for node_id, answer in answers.items() if _leads(answer)]:
         raise Refused(
@@ -118,16 +119,19 @@ async def require_no_other_state(parts: Parts, action: str) -> list[str]:
             f"run `fairway raft recover` on {host}",
             Kind.NOT_POSSIBLE,
         )
-    return sorted(
-        _name(parts, voter.node_id) for voter in parts.voter_directory.voters() if voter.node_id not in answers
-    )
-
-
-def silent_voters_warning(names: list[str]) -> str:
-    return (
-        f"The newer state of {names_text(names, 'voters')}, which did not answer. If one of them can be started, do "
-        "that instead."
-    )
+    copy_ids = [key for key, answer in answers.items() if answer.role == "learner" and not has_new_log(key, answer)]
+    losses = [
+        f"The newer state of {name}, which has a copy without a vote. To keep it, run `fairway raft recover` on {name} "
+        "instead."
+        for name in sorted(_name(parts, node_id) for node_id in copy_ids)
+    ]
+    silent_ids = (voter.node_id for voter in parts.voter_directory.voters() if voter.node_id not in answers)
+    if silent_names := sorted(_name(parts, node_id) for node_id in silent_ids):
+        losses.append(
+            f"The newer state of {names_text(silent_names, 'voters')}, which did not answer. If one of them can be "
+            "started, do that instead."
+        )
+    return losses
 
 
 def _leads(answer: RaftMember) -> bool:

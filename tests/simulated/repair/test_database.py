@@ -137,6 +137,26 @@ def test_workers_follow_the_only_voter_that_is_restored(make_cluster: Callable[.
     wait_whole(cluster, data, before)
 
 
+def test_a_restore_names_the_newer_copy_of_the_second_server(
+    make_cluster: Callable[..., Cluster], passphrase: str
+) -> None:
+    cluster = make_cluster(hosts=2)
+    first, second = cluster.hosts
+    data = deploy_notes(cluster, second)
+    backup, before = back_up(cluster, passphrase), data.records()
+    cluster.fairway("token", "create", "--name", "after-the-backup")
+    reboot(cluster, spoil_row, first)
+    cluster.sleep(5)
+    plan = cluster.fairway("restore", backup, "--passphrase-file", passphrase, "--plan", host=first)
+    assert f"run `fairway raft recover` on {second.name}" in " ".join((plan.stdout + plan.stderr).split())
+    assert ["raft", "recover"] in commands_in(own_status(cluster, first)["message"])
+    cluster.fairway("recover", "--yes", host=second)
+    cluster.wait_steady()
+    data.wait_write(second)
+    assert data.records()[: len(before)] == before
+    assert "after-the-backup" in cluster.fairway("token", "ls", host=first).stdout
+
+
 def test_no_task_starts_beside_the_container_from_before_a_restore(single: Cluster, passphrase: str) -> None:
     data = deploy_notes(single)
     back_up(single, passphrase)

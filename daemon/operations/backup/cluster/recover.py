@@ -83,7 +83,7 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     if status.damaged and [peer.node_id for peer in stored_member.membership] == [local_id]:
         return _sole_voter_plan(stored_member, status.error)
     # A voter that has lost its Raft log and started an empty one is up, but does not count towards a majority.
-    answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
+    answers = {node_id: answer for node_id, answer in answers.items() if not has_new_log(node_id, answer)}
     plan = recover_plan(stored_member, local_id, answers, leader_silence_ms)
     names = {node.meta.id: node.meta.name for node in stored_member.store.table(objects.Node)}
     require_best_survivor(stored_member, answers, names)
@@ -100,7 +100,7 @@ def _lag_warnings(stored_member: StoredMember, view: HostView) -> Iterator[str]:
         yield f"Tasks on this host that the copy does not know, which are stopped: {names_text(unknown, 'tasks')}."
 
 
-def _has_new_log(node_id: str, answer: host.RaftMember) -> bool:
+def has_new_log(node_id: str, answer: host.RaftMember) -> bool:
     return answer.role == "learner" and (not answer.voters or node_id in answer.voters)
 
 
