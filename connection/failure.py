@@ -24,7 +24,7 @@ EXIT_STATUSES = {
     EXIT_OK: "The command succeeded.",
     EXIT_FAILED: "The request failed or was refused.",
     EXIT_USAGE: "The command line is invalid.",
-    EXIT_UNREACHABLE: "The cluster is unreachable or has lost its majority.",
+    EXIT_UNREACHABLE: "The cluster or a new host is unreachable, or the majority is lost.",
     EXIT_TIMED_OUT: "The command stopped waiting at its timeout. What it started continues in the cluster.",
     EXIT_WARNINGS: "`doctor` or `host check` found warnings, or `image outdated --exit-code` found an outdated image.",
     EXIT_FOUND_BROKEN: "`doctor` or `host check` found errors, a hop of `network trace` failed, `network policy test` "

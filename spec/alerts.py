@@ -166,7 +166,7 @@ _RULE = Table(
     Field(
         "log", "log_pattern", Text(rule=rule_from_parser(LogPattern), characters_max=1024), "Regular expression (RE2)"
     ),
-    Field("count", "count", Integer(1, COUNT_MAX), "Matching lines of one task; 1 by default"),
+    Field("count", "count", Integer(1, COUNT_MAX), "Matching lines of a service on one host; 1 by default"),
     Field("within", "within_ms", Duration(10_000, HOUR_MS), "How long a matching line counts; 5m by default"),
     Field("for", "for_ms", Duration(0, 24 * HOUR_MS), "How long it must last; 5m by default, 0s for `log`"),
     Field(

@@ -304,7 +304,7 @@ COMPOSE_COMMANDS: tuple[Command, ...] = (
         "exec",
         "entering:execute",
         "Run a command in a running container.",
-        ("exec web sh", "exec -T db pg_dump shop > shop.sql"),
+        ("exec web sh", "exec -T db pg_dump -U postgres shop > shop.sql"),
         *_TERMINAL,
         _INDEX,
         _refused("-d", "--detach", way_out="run `fairway compose run -d SERVICE COMMAND`"),
