@@ -16,7 +16,7 @@ from typing import Any
 from proto import objects_pb2 as objects
 from proto.accounts_pb2 import ROLE_ADMIN, ROLE_DEVELOPER, Account, Grant
 from proto.oidc_pb2 import OidcRule
-from proto.rules.roles import Verb, covers_app, verbs_of
+from proto.rules.roles import Verb, verbs_of
 from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from raft.view import unfiltered
@@ -68,12 +68,6 @@ def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
         if not account.revoked_unix_ms:
             yield as_delegated(account.grants) if account.kind == Account.KIND_REGION else account.grants
     yield from ([rule.grant] for rule in unfiltered(store).table(OidcRule))
-
-
-def app_grants(store: Store, tenant: str, app: str) -> Iterator[Grant]:
-    """Yields the grants that are limited to apps, and cover this one."""
-    grants = (grant for account_grants in grants_in(store) for grant in account_grants)
-    return (grant for grant in grants if grant.app and grant.tenant == tenant and covers_app(grant.app, app))
 
 
 def as_delegated(grants: Sequence[Grant]) -> list[Grant]:

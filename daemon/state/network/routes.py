@@ -121,15 +121,27 @@ def check_page_route(store: Store, route: Route) -> None:
     check_routes(store, DEFAULT_TENANT, WEB_PAGE_APP, {"ui": spec})
 
 
-def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
-    """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused."""
+def check_routes(
+    store: Store,
+    tenant: str,
+    app: str,
+    specs: Specs,
+    *,
+    whole_app: bool = True,
+    changed: Iterable[objects.Service] = (),
+) -> None:
+    """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused.
+
+    `changed`: services of other apps as they will be after the same transaction.
+    """
     has_any_route = any(spec.http.routes for spec in specs.values())
     port_conflict = next(_port_conflicts(specs), "")
     if not has_any_route and not port_conflict:
         return
     ingress_services = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
+    changed_by_id = {service.meta.id: service for service in changed}
     other_services = [
-        service
+        changed_by_id.get(service.meta.id, service)
         for service in ingress_services
         if not service.removing
         and not ((service.meta.tenant, service.app) == (tenant, app) and (whole_app or service.meta.name in specs))
@@ -137,7 +149,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     ]
     services_in_transition = unfiltered(store).table(objects.Service).where(in_transition)
     other_services += (
-        as_published(service)
+        as_published(changed_by_id.get(service.meta.id, service))
         for service in services_in_transition
         if (service.meta.tenant, service.app) != (tenant, app)
     )

@@ -22,13 +22,11 @@ from daemon.state.files import format_file_kind
 from daemon.state.tasks.lifecycle import alive, generations_in_force, gone, named_volumes
 from daemon.state.tasks.services import is_job
 from daemon.state.tasks.spec import spec_of
-from daemon.state.tenants import app_grants
 from daemon.state.transitions import with_present_secrets
 from daemon.state.withdrawn_uses import Withdrawal, use_name, withdrawals
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
-from proto.rules.roles import covers_app
 from raft.derived import Groups
 from raft.store import Store
 from raft.view import caller_view, unfiltered
@@ -59,7 +57,6 @@ class AppFiles:
     prepared: Sequence[objects.TaskFile]
     has_outside_data: bool = False  # the app writes to more than its own volumes
     _versions: dict[tuple[int, str], objects.TaskFile] = field(default_factory=dict)
-    _taken: list[objects.TaskFile] = field(default_factory=list)  # other apps' versions whose names this app takes
     _new_bytes: int = 0
 
     def settle(self, spec: objects.ServiceSpec) -> None:
@@ -73,13 +70,7 @@ class AppFiles:
             mount.version = version.version
 
     def warnings(self, specs: Mapping[str, objects.ServiceSpec]) -> Iterator[str]:
-        """Warns of names that were another app's, and where a new generated secret may take the place of a password
-        that a database has."""
-        for taken in self._taken:
-            yield (
-                f"app {taken.app} also has a {format_file_kind(taken.kind)} {taken.meta.name}; it keeps its value, "
-                "and the name now means this app's"
-            )
+        """Warns where a new generated secret may take the place of a password that a database has."""
         new_names = [
             name for (_, name), version in self._versions.items() if version.generated and version.version == 1
         ]
@@ -137,9 +128,6 @@ class AppFiles:
         name = prepared.meta.name
         versions = versions_of(self.draft.store, self.tenant, prepared.kind, name)
         newest = next(reversed(versions), None)
-        if (former := self._version_of_lost_name(versions, prepared)) is not None:
-            self.draft.check(former)
-            return former
         current = self._current_version(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if current is not None and prepared.generated:  # an existing value is kept, not generated again
@@ -169,29 +157,6 @@ class AppFiles:
             )
         return create_version(self.draft, prepared, newest, self.app)
 
-    def _version_of_lost_name(
-        self, versions: Sequence[objects.TaskFile], prepared: objects.TaskFile
-    ) -> objects.TaskFile | None:
-        """Returns the app's last version of a name that has gone to the app whose prefix it has, if it is unchanged."""
-        own = next((version for version in reversed(versions) if version.app == self.app), None)
-        if own is None or own is versions[-1] or not _has_prefix(own, versions[-1].app):
-            return None
-        return own if prepared.generated or same_content(own, prepared) else None
-
-    def _may_take(self, newest: objects.TaskFile, users: Sequence[objects.Service]) -> bool:
-        """Returns whether a name with this app's prefix was taken by an app that others deploy, who would be refused it
-        now (daemon/access/grant_limits.py). Only a caller who may deploy both apps takes it back."""
-        store = self.draft.store
-        grants = list(app_grants(store, self.tenant, newest.app))
-        return (
-            _has_prefix(newest, self.app)
-            and not _has_prefix(newest, newest.app)
-            and newest.meta.id in caller_view(store).table(objects.TaskFile)
-            and all(user.app == newest.app for user in users)
-            and any(not covers_app(grant.app, self.app) for grant in grants)
-            and not any(use_name(newest) in grant.uses for grant in grants)
-        )
-
     def _current_version(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
         """Returns the version that the app has, which after a rollback is not the newest.
 
@@ -207,16 +172,13 @@ class AppFiles:
             specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
             mounted_ids = {mount.file_id for spec in specs for mount in all_files(spec)}
             return next((file for file in reversed(app_versions) if file.meta.id in mounted_ids), newest)
-        users = [
+        users = (
             user
             for version in versions
             if version.app != self.app
             for user in services.grouped(files_of, version.meta.id)
-        ]
-        if newest.app and not newest.generated and not users:
-            return None
-        if newest.app and self._may_take(newest, users):
-            self._taken.append(newest)
+        )
+        if newest.app and not newest.generated and not any(users):
             return None
         owner = f"of app {newest.app}" if newest.app else "an operator's"
         advice = "remove it from that app" if newest.app else "make it external: true"
@@ -225,10 +187,6 @@ class AppFiles:
             f"or {advice}",
             Kind.CONFLICT,
         )
-
-
-def _has_prefix(file: objects.TaskFile, app: str) -> bool:
-    return bool(app) and file.meta.name.startswith(f"{app}_")
 
 
 def plan_create_file(

@@ -7,9 +7,10 @@ from typing import Any
 
 from daemon.state.files import format_file_kind
 from daemon.state.tasks.services import external_name
-from daemon.state.tenants import app_grants
+from daemon.state.tenants import grants_in
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
+from proto.rules.roles import covers_app
 from raft.store import Store
 from spec.http.files import all_files
 
@@ -23,7 +24,7 @@ def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> It
         is_prefixed_with_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
         if owner in ("", app.name) or is_prefixed_with_owner:
             continue
-        if kind_name in ("secret", "config") or any(app_grants(store, tenant, owner)):
+        if kind_name in ("secret", "config") or _has_own_grant(store, tenant, owner):
             yield f"the external {kind_name} {name} belongs to app {owner}, so whoever deploys that app controls it"
 
 
@@ -36,3 +37,9 @@ def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Ite
         for kind, ids in kinds:
             for stored in filter(None, (store.get(kind, object_id) for object_id in ids.values())):
                 yield kind.__name__.lower(), external_name(stored), stored.app
+
+
+def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
+    """Returns whether some account has a role that is limited to apps, and covers this one."""
+    grants = (grant for account_grants in grants_in(store) for grant in account_grants)
+    return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)

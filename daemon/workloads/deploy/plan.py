@@ -55,7 +55,6 @@ from daemon.workloads.deploy.spec_resolution import (
 )
 from daemon.workloads.deploy.warnings import warnings_of
 from daemon.workloads.deploy.zones import check_zones, zone_warnings
-from daemon.workloads.previews.routes import take_hosts_from_previews
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import LIFE_CYCLE_LEVEL
@@ -82,6 +81,7 @@ def plan_deploy(
     pins: Pins = NO_PINS,
     is_copy: bool = False,
     is_preview: bool = False,
+    previews: Sequence[objects.Service] = (),
     renews_volumes: bool = False,
     recreates: bool = False,
     only: Collection[str] = (),
@@ -102,7 +102,8 @@ def plan_deploy(
     get new tasks, without the writable layers of the old ones. `only`: deploys these services and their dependencies,
     and leaves all others as they are. `no_dependencies`: leaves those dependencies too. `all_values`: the description
     hides no variable's value. `seen_calls`: who now calls the ports that the deploy leaves to the mesh.
-    `granted`: permissions that the draft adds. For `rerun`, `no_start` and `one_off`, see DeployAppRequest.
+    `granted`: permissions that the draft adds. `previews`: their services, once they have given up the app's host
+    names. For `rerun`, `no_start` and `one_off`, see DeployAppRequest.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -127,7 +128,7 @@ def plan_deploy(
     app = resolved_app(store, app, app.tenant or DEFAULT_TENANT)
     check_floating(store, app, app.tenant or DEFAULT_TENANT)
     check_fixed_addresses(store, app)
-    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services, whole_app=not only)
+    check_routes(store, app.tenant or DEFAULT_TENANT, app.name, app.services, whole_app=not only, changed=previews)
     app = settle_confinement(store, app)
     check_permissions(store, app, granted=granted)
     check_exports(store, app, app.tenant or DEFAULT_TENANT)
@@ -167,7 +168,6 @@ def plan_deploy(
     deploy.reply.losses.extend(losses_of(draft, deploy.stored_app, deploy.app.services, cipher, whole_app=not only))
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))
-    deploy.reply.warnings.extend(() if is_preview else take_hosts_from_previews(draft, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(foreign_name_warnings(store, deploy.tenant, deploy.app))
     deploy.reply.warnings.extend(
         outside_caller_warnings(store, deploy.tenant, deploy.app, seen_calls, whole_app=not only)

@@ -22,6 +22,7 @@ from daemon.workloads.deploy.outside_callers import NO_CALLS, SeenCalls
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.previews.checks import check_not_using_previews
 from daemon.workloads.previews.plan import lifetime_of, renew
+from daemon.workloads.previews.routes import plan_giving_way, previews_giving_way
 from daemon.workloads.releases.promotion import promote, with_other_files
 from daemon.workloads.releases.record import plan_release
 from proto import control_pb2 as control
@@ -101,6 +102,8 @@ def plan_request(
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     runs_beside_original = bool(lifetime_ms) or request.HasField("from_release")
     planned_builds = to_build if deployer.plan_only else None
+    is_one_off = request.HasField("one_off")
+    previews = [] if lifetime_ms or is_one_off else previews_giving_way(store, app, request.only_services)
     try:
         reply, stored = plan_deploy(
             draft,
@@ -113,6 +116,7 @@ def plan_request(
             pins=pins,
             is_copy=runs_beside_original,
             is_preview=bool(lifetime_ms),
+            previews=previews,
             recreates=request.force_recreate,
             renews_volumes=request.renew_anonymous_volumes,
             only=request.only_services,
@@ -122,7 +126,7 @@ def plan_request(
             granted=granted,
             rerun=request.rerun,
             no_start=request.no_start,
-            one_off=request.one_off if request.HasField("one_off") else None,
+            one_off=request.one_off if is_one_off else None,
         )
     except Refused as refused:  # a renamed app clashes with its own routes and ports
         hints = renamed_app(caller_view(store), app.tenant, app, origin)
@@ -133,7 +137,7 @@ def plan_request(
     reply.losses.extend(host_change_losses(store, request))
     changed = list(filter(None, draft.changed(objects.Service).values()))
     check_not_using_previews(store, changed)
-    if request.HasField("one_off"):
+    if is_one_off:
         check_covers_nothing(request.one_off.service, deployer.covered_files, reply)
         return reply, stored
     report_covered_files(draft, deployer.covered_files, reply)
@@ -146,6 +150,7 @@ def plan_request(
     plan_release(draft, stored, reply, release, deployer.cipher)
     if release.number and not reply.other_project and (earlier := releases_of(store, stored)):
         _compare_commits(earlier[0].commit, release.commit, reply)
+    reply.warnings.extend(plan_giving_way(draft, previews))
     return reply, stored
 
 

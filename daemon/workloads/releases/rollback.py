@@ -45,7 +45,7 @@ from daemon.workloads.deploy.switch import protections_of
 from daemon.workloads.deploy.zones import settle_slots
 from daemon.workloads.images.allowed_registries import check_origin, origin_of
 from daemon.workloads.previews.checks import check_earlier_routes
-from daemon.workloads.previews.routes import take_hosts_from_previews
+from daemon.workloads.previews.routes import plan_giving_way, previews_giving_way
 from daemon.workloads.releases.record import plan_release
 from daemon.workloads.releases.variables import keep_variables, variable_warnings
 from proto import control_pb2 as control
@@ -89,10 +89,10 @@ def plan_rollback(
         _choose_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
+    previews = [] if stored.lifetime_ms else previews_giving_way(store, app)
+    check_routes(store, app.tenant, app.name, app.services, changed=previews)
     if stored.lifetime_ms:
         check_earlier_routes(store, app)
-    else:
-        reply.warnings.extend(take_hosts_from_previews(draft, app.tenant, app))
     version = f"release {target.number}"
     reply.warnings.extend(variable_warnings(app.services, present_specs, rollback.kept_variables, version))
     reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
@@ -120,6 +120,7 @@ def plan_rollback(
     release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])
     draft.edit(current).rolled_back = True
     plan_release(draft, after, reply, release, cipher)
+    reply.warnings.extend(plan_giving_way(draft, previews))
     return reply, after
 
 
@@ -255,7 +256,6 @@ def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping
                 Kind.NOT_POSSIBLE,
             )
     check_earlier_versions(store, app, running)
-    check_routes(store, app.tenant, app.name, app.services)
     check_address_grants(store, app.tenant, app.services)
     check_floating(store, app, app.tenant)
     check_fixed_addresses(store, app)

@@ -18,7 +18,7 @@ from daemon.state.volumes.named import key_in_file
 from daemon.workloads.commands.secrets import create_version, move_services
 from proto.files_pb2 import FILE_KIND_SECRET
 from proto.objects_pb2 import Service, TaskFile, Volume
-from proto.trash_pb2 import SECRET_CHOICE_RESTORE, SecretChoice
+from proto.trash_pb2 import SECRET_CHOICE_KEEP, SECRET_CHOICE_RESTORE, SecretChoice
 from spec.formatting import names_text
 from spec.http.files import all_files
 from spec.volumes.storage import full_name
@@ -36,7 +36,7 @@ def stage_secrets(
     """Returns new, unstored versions of those secrets that the app of `targets` lacks or must get back.
 
     Raises Refused if the app's other data may depend on a secret's current value, and the operator has not chosen which
-    value to use.
+    value to use, or if a value would be lost because another app has its name.
     """
     tenant = targets[0].meta.tenant
     app = targets[0].app
@@ -46,6 +46,12 @@ def stage_secrets(
             short_name = file.meta.name.removeprefix(f"{file.app}_")
             name = file.meta.name if short_name == file.meta.name else f"{app}_{short_name}"
             existing = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
+            if existing is not None and existing.app not in ("", app, file.app) and choice != SECRET_CHOICE_KEEP:
+                raise Refused(
+                    f"these data come with secret {name}, and another app has taken that name. Remove it there first, "
+                    "or add `--secrets keep` to give up the value",
+                    Kind.CONFLICT,
+                )
             if name in staged or (existing is not None and not (existing.generated and existing.app == app)):
                 continue
             reencrypted_file = reseal(file, name)

@@ -11,6 +11,7 @@ from daemon.node.ids import new_id
 from proto.accounts_pb2 import ROLE_DEPLOYER, Grant
 from proto.objects_pb2 import App, Meta, Service
 from proto.oidc_pb2 import OidcProvider
+from proto.releases_pb2 import Release
 from proto.rules.levels import ORDER_LEVEL
 from tests.simulated.access.accounts import Holder, add_account, grant, put
 from tests.simulated.releases.apps import compose, service, variables
@@ -105,8 +106,10 @@ def test_an_older_grant_keeps_its_rights_and_doctor_names_it(cluster: Cluster) -
     assert "user/ci" not in cluster.fairway("doctor", ok=False).stdout
 
 
-@pytest.mark.parametrize("by_rollback", [False, True])
-def test_production_takes_its_domain_from_a_preview_that_came_first(cluster: Cluster, by_rollback: bool) -> None:
+@pytest.mark.parametrize(("by_rollback", "path"), [(False, "/login"), (False, "/"), (True, "/")])
+def test_production_takes_its_domain_from_a_preview_that_came_first(
+    cluster: Cluster, by_rollback: bool, path: str
+) -> None:
     def hosts_of_preview() -> list[str]:
         return [host for route in cluster.service("shop-pr-7/web").spec.http.routes for host in route.hosts]
 
@@ -114,12 +117,14 @@ def test_production_takes_its_domain_from_a_preview_that_came_first(cluster: Clu
         cluster.deploy(routed(hosts="www.shop.test"))
         cluster.deploy(routed(hosts="old.shop.test"))
     ci = granted(cluster)
-    ci.deploy(routed(hosts=["www.shop.test", "7.preview.test"], path="/login"), *PREVIEW)
+    ci.deploy(routed(hosts=["www.shop.test", "7.preview.test"], path=path), *PREVIEW)
     limited = add_account(cluster, "shop", grant("deployer", "default", "shop"))
     assert "may deploy both apps" in limited.deploy(routed(hosts="www.shop.test"), ok=False).stderr
     assert len(hosts_of_preview()) == 2
     done = cluster.fairway("rollback", "shop") if by_rollback else cluster.deploy(routed(hosts="www.shop.test"))
     assert hosts_of_preview() == ["7.preview.test"]
+    recorded = max((each for each in cluster.store.table(Release) if each.app == "shop"), key=lambda each: each.number)
+    assert recorded.services["web"].service_id == cluster.service("shop/web").meta.id
     assert "the preview shop-pr-7 no longer answers for www.shop.test" in done.stderr
     assert ci.deploy(routed(hosts="www.shop.test", path="/login"), *PREVIEW, ok=False).returncode == 1
 
@@ -129,36 +134,20 @@ def with_password(**secret: Any) -> str:
     return compose({"web": web}, secrets={"password": secret}, volumes={"data": {}})
 
 
-def test_an_app_generates_its_password_although_another_took_the_name_first(cluster: Cluster) -> None:
-    def values() -> list[str]:
-        return [variables(cluster, f"{app}/web")[0]["KEY"] for app in ("shop-pr-7", "wiki")]
-
-    ci, planted = granted(cluster), with_password(name="wiki_password", **GENERATED)
-    ci.deploy(planted, *NAMED[:2])
-    known = variables(cluster, "shop-pr-7/web")[0]["KEY"]
-    limited = add_account(cluster, "wiki", grant("deployer", "default", "wiki"))
-    assert limited.deploy(with_password(**GENERATED), "--name", "wiki", ok=False).returncode == 1
-    assert "app shop-pr-7 also has a secret" in cluster.deploy(with_password(**GENERATED), "--name", "wiki").stderr
-    limited.deploy(with_password(**GENERATED), "--name", "wiki")
-    assert values()[0] == known != values()[1]
-    cluster.fairway("secret", "rotate", "wiki_password", "-", stdin="new")
-    ci.deploy(planted, *NAMED[:2])
-    assert "not granted" in ci.deploy(with_password(name="wiki_password", external=True), *NAMED, ok=False).stderr
-    ci.fairway("rm", "shop-pr-7")  # its volume stays, and needs the password
-    cluster.wait_stored(lambda: len(cluster.store.table(Service)) == 1, "the app is gone")
-    ci.deploy(planted, *NAMED[:2])
-    assert values() == [known, "new"]
-
-
-@pytest.mark.parametrize("reason", ["an admin chose it", "an admin granted it", "a third app uses it"])
-def test_a_name_with_an_apps_prefix_stays_where_it_is_shared_on_purpose(cluster: Cluster, reason: str) -> None:
-    cluster.deploy(with_password(name="wiki_password", **GENERATED), *NAMED[:2])
-    if reason == "an admin granted it":
-        granted(cluster, "--use", "secret/wiki_password")
-    if reason == "a third app uses it":
-        granted(cluster)
-        cluster.deploy(with_password(name="wiki_password", external=True), "--name", "blog")
-    assert "of app shop-pr-7" in cluster.deploy(with_password(**GENERATED), "--name", "wiki", ok=False).stderr
+def test_a_restore_keeps_a_password_whose_name_another_app_has_taken(cluster: Cluster) -> None:
+    ci, wiki = granted(cluster), (with_password(**GENERATED), "--name", "wiki")
+    cluster.deploy(*wiki)
+    password = variables(cluster, "wiki/web")[0]["KEY"]
+    cluster.fairway("rm", "wiki", "--volumes")
+    cluster.wait_stored(lambda: not len(cluster.store.table(App)), "the app is gone")
+    ci.deploy(with_password(name="wiki_password", **GENERATED), *NAMED[:2])
+    restore = ("trash", "restore", cluster.json("trash", "ls")[0]["id"])
+    assert "another app has taken that name" in cluster.fairway(*restore, ok=False).stderr
+    cluster.fairway("rm", "shop-pr-7", "--volumes")
+    cluster.wait_stored(lambda: not len(cluster.store.table(App)), "the name is free")
+    cluster.fairway(*restore)
+    cluster.deploy(*wiki)
+    assert variables(cluster, "wiki/web")[0]["KEY"] == password
 
 
 def test_a_rotation_leaves_out_the_former_owner_of_the_name(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -129,9 +129,8 @@ def _supersedes(store: Store, file: objects.TaskFile) -> bool:
 
 
 def _is_superseded(store: Store, file: objects.TaskFile) -> bool:
-    """Another app's version does not replace a generated secret, which exists nowhere else."""
-    versions = versions_of(store, file.meta.tenant, file.kind, file.meta.name)
-    return any(other.version > file.version and (other.app == file.app or not file.generated) for other in versions)
+    newest = newest_of(store, file.meta.tenant, file.kind, file.meta.name)
+    return newest is not None and newest.version > file.version
 
 
 def _ids(mounts: Iterable[objects.FileMount]) -> set[str]:
