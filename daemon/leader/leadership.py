@@ -78,6 +78,7 @@ class Term:
     leases: VolumeLeases
     liveness: LivenessController
     process_clock: ProcessClock
+    clock_jumps: ForwardJumps
     orchestrator: Orchestrator
     faults: FaultController
     voters: VoterController
@@ -204,7 +205,8 @@ class Leadership:
                 await trio.sleep(RESTART_BACK_OFF_S)
 
     async def _run_term(self, previous_leader: tuple[str, float] | None, feature_loops: Sequence[TermLoops]) -> None:
-        writer = Writer(self._member, clock.unix_ms, new_id, self._check, ForwardJumps().last_unix_ms)
+        clock_jumps = ForwardJumps()
+        writer = Writer(self._member, clock.unix_ms, new_id, self._check, clock_jumps.last_unix_ms)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(
             writer,
@@ -255,6 +257,7 @@ class Leadership:
                     leases,
                     liveness,
                     process_clock,
+                    clock_jumps,
                     orchestrator,
                     faults,
                     voters,

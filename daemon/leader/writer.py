@@ -93,10 +93,10 @@ class Writer:
         check: Check = lambda *_: None,
         jumped_unix_ms: Callable[[], int] = lambda: 0,
     ) -> None:
-        self.jumped_unix_ms = jumped_unix_ms  # when the clock last jumped forward
         self._member = member
         self._check = check
         self._now_unix_ms = now_unix_ms
+        self._jumped_unix_ms = jumped_unix_ms
         self._new_id = new_id
         self._waiting: deque[_Change[Any]] = deque()
         self._in_flight: set[_Change[Any]] = set()
@@ -200,7 +200,7 @@ class Writer:
         try:
             actor = change.actor
             draft = Draft(self.store, self._now_unix_ms(), self._new_id)
-            draft.jumped_unix_ms = self.jumped_unix_ms()
+            draft.jumped_unix_ms = self._jumped_unix_ms()
             if isinstance(actor, str):
                 change.value = change.plan(draft)
                 builder = draft.builder()

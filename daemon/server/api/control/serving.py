@@ -51,7 +51,7 @@ class ControlServing:
         began_s = clock.monotonic_s() - request.waited_ms / 1000
 
         def judge() -> Judgement:
-            jumped_unix_ms = call.leading().writer.jumped_unix_ms()  # raises if this host no longer leads
+            jumped_unix_ms = call.leading().clock_jumps.last_unix_ms()  # raises if this host no longer leads
             now_unix_ms = clock.unix_ms()
             waited_ms = round(1000 * (clock.monotonic_s() - began_s))  # so that a jump of the clock ends no time limit
             return judge_change(store, request, now_unix_ms - waited_ms, now_unix_ms, jumped_unix_ms)
