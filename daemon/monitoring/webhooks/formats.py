@@ -30,7 +30,7 @@ _DISCORD_MARKUP = re.compile(r"[\\*_~`|<>\[\]]|^[#-]")
 _DISCORD_NO_EMBEDS = 4
 _ALERT_FIELDS = (
     *("app", "subject_kind", "subject", "group", "reason", "advice", "node", "task", "task_id"),
-    *("since_unix_ms", "fired_unix_ms", "resolved_unix_ms", "subject_removed"),
+    *("since_unix_ms", "fired_unix_ms", "resolved_unix_ms", "subject_removed", "part"),
 )
 
 
