@@ -47,6 +47,7 @@ class VoterContext:
     peers: Peers
     leader: Callable[[], Leader | None]
     under_experiment: set[str] = field(default_factory=set)  # ids of the services in a chaos experiment
+    pull_failures: dict[tuple[str, str], str] = field(default_factory=dict)  # the last ones, by tenant and image
 
     @property
     def store(self) -> Store:

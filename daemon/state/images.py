@@ -164,6 +164,19 @@ def is_fetching_images(store: Store, service: objects.Service, node_id: str) -> 
     return False
 
 
+def is_held(store: Store, manifest_digest: str) -> bool:
+    """Returns whether a host that is not down has the image."""
+    store = unfiltered(store)
+    images = store.table(objects.Image).by("manifest", manifest_digest)
+    holders = (store.get(objects.Node, node_id) for image in images for node_id in image.node_ids)
+    return any(node is not None and node.state != objects.NODE_STATE_DOWN for node in holders)
+
+
+def is_to_be_pulled_again(store: Store, image: objects.Image) -> bool:
+    """Returns whether the image came from a registry, and was lost with its hosts. Backups do not have such images."""
+    return bool(image.pulled_unix_ms) and not is_held(store, image.manifest_digest)
+
+
 def missing_image(reference: str) -> str:
     """Returns the message for a task whose image the cluster does not have."""
     return (
@@ -225,10 +238,15 @@ def images_in_use(store: Store) -> set[tuple[ImageScope, str]]:
     """Returns the manifest digests that services, revisions, releases and tasks use, each with the scopes in
     which they are looked up. Covers all tenants, since some share their images."""
     store = unfiltered(store)
+    return {(scope, digest) for tenant, app, digest in image_uses(store) for scope in app_scopes(store, tenant, app)}
+
+
+def image_uses(store: Store) -> set[tuple[str, str, str]]:
+    """Returns the tenant, app and manifest digest of each use by a service, revision, release or task."""
     uses: list[Any] = store.table(objects.Task).group_keys(_task_image_keys)
     uses += store.table(objects.Service).group_keys(_service_image_keys)
     uses += store.table(Release).group_keys(_release_image_keys)
-    return {(scope, digest) for tenant, app, digest in set(uses) for scope in app_scopes(store, tenant, app)}
+    return set(uses)
 
 
 def _task_image_keys(task: objects.Task) -> list[tuple[str, str, str]]:

@@ -98,7 +98,7 @@ def images(parts: Parts) -> Iterator[Feature]:
         pulls = voter_parts.pulls
         # A deploy from the command line has pulled its images already. Any other missing image may be about to be
         # loaded, so the loop waits a moment.
-        wakes = changes_to("services", "images", "registries", "tenants")
+        wakes = changes_to("services", "images", "nodes", "registries", "tenants")
         yield Feature(
             starts=[pulls.offers.run],
             leader_loops=lambda leading: [

@@ -16,7 +16,9 @@ from lab import images
 from tests import registry_servers
 from tests.registry_servers import PASSWORD, USER, Authority, Registry
 from tests.runtime import image_builder
+from tests.system.backups import PASSPHRASE, backup
 from tests.system.cluster import Cluster, Failed
+from tests.system.conftest import make_lab
 
 pytestmark = pytest.mark.lab
 
@@ -110,6 +112,28 @@ def test_a_deploy_pulls_an_image_once_for_all_hosts_and_all_its_tasks_run_the_sa
         assert f"{registry.address}/team/tool@{first}" in names, "the earlier revision's content is gone"
     cluster.fairway("service", "rollback", f"{app}/tool")
     assert digests(cluster, app) == {first}, "without the registry"
+
+
+@pytest.mark.release
+def test_a_restored_cluster_pulls_the_digest_that_it_ran_although_the_tag_has_moved(tmp_path: Path) -> None:
+    with make_lab(1) as lab:
+        cluster, passphrase = Cluster(lab, tmp_path), tmp_path / "passphrase"
+        passphrase.write_text(PASSPHRASE + "\n")
+        lab.client("registry")
+        place = Place(cluster, tmp_path, lab.address("registry"))
+        address = f"{place.address}:{PLAIN_PORT}"
+        with registry_servers.registry(tmp_path / "registry", address, within=place.within):
+            place.push(images.build("busybox"), image := f"{address}/team/tool:1")
+            cluster.json("registry", "set", address, "--insecure")
+            cluster.deploy(f"name: shop\n{everywhere(image)}")
+            before, path = digests(cluster, "shop"), backup(cluster, "backup")
+            lab.kill("host-1")
+            place.push(image_builder.oci_layout(tmp_path / "other.tar", ""), image)
+            fresh = lab.add_host()
+            cluster.wait(lambda: not cluster.fairway("status", host=fresh, ok=False).returncode, "its daemon answers")
+            cluster.fairway("restore", str(path), "--passphrase-file", str(passphrase), "--yes", host=fresh)
+            cluster.wait(lambda: cluster.ready("shop/tool", 1, fresh), "the task runs on the fresh host")
+            assert {task["image_digest"] for task in cluster.tasks("shop/tool", fresh)} == before
 
 
 @pytest.mark.release

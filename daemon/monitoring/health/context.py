@@ -46,6 +46,7 @@ class HealthContext:
     was_redundant: bool = False  # at least three hosts have voted in this leader's term
     overload: Overload | None = None  # set if the leader is overloaded
     outliers: Mapping[str, Outliers] = field(default_factory=dict)  # by service id; only the leader knows any
+    pull_failures: Mapping[tuple[str, str], str] = field(default_factory=dict)  # by tenant and image; likewise
     under_experiment: Collection[str] = ()  # ids of the services on whose tasks a chaos experiment runs
     _shared_results: dict[Any, Any] = field(default_factory=dict, init=False)
 

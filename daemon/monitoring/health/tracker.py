@@ -104,6 +104,7 @@ class HealthTracker:
         if self.leading is not None and (self.leading.is_busy() or self.leading.liveness.silence.suggests_overload):
             context.overload = self.leading.overload()
         context.outliers = outliers
+        context.pull_failures = self._voter.pull_failures if self.leading is not None else {}
         context.under_experiment = frozenset(self._voter.under_experiment)
         due.update(outliers, context.running_faults, context.under_experiment)
         due |= context.failing_paths.keys() | context.blocked_paths.service_ids()

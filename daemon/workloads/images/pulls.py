@@ -20,7 +20,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.registry_sealing import opened_password
 from daemon.node.runtime_failures import as_refusal
 from daemon.state.draft import Draft, Plan
-from daemon.state.images import SHARED, Importer, Scopes, find_image, name_on_hosts, scope_of
+from daemon.state.images import SHARED, Importer, Scopes, find_image, is_held, name_on_hosts, scope_of
 from daemon.workloads.images import registries
 from daemon.workloads.images.allowed_registries import allows, check_origin, origin_of, repository_of
 from daemon.workloads.images.internal_addresses import InternalAddresses
@@ -160,7 +160,8 @@ class ImagePulls:
         parts = pull.parts
         sources = self.sources(importer, parts)
         async with self.limiter.slot(PULLS, importer) as reservation, self.puller(importer) as puller:
-            if existing is not None and existing.node_ids and allows(store, importer.tenant, origin_of(existing)):
+            is_here = existing is not None and is_held(store, existing.manifest_digest)
+            if existing is not None and is_here and allows(store, importer.tenant, origin_of(existing)):
                 digest = parts.reference if parts.by_digest else await self._current_digest(puller, sources[-1], parts)
                 if digest in (existing.index_digest or existing.manifest_digest, existing.manifest_digest):
                     # A host has the current image. Registries do not count a digest check against their pull limits.

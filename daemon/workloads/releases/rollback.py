@@ -16,7 +16,7 @@ from daemon.leader.orchestration.services.secrets import newest_of, versions_of
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.variable_sealing import VariableCipher
 from daemon.state.draft import Draft
-from daemon.state.images import app_scopes, digests_of, image_of_digest, project_file_digests
+from daemon.state.images import app_scopes, digests_of, image_of_digest, is_to_be_pulled_again, project_file_digests
 from daemon.state.network.grants import check_address_grants
 from daemon.state.network.routes import check_routes
 from daemon.state.releases import (
@@ -247,6 +247,12 @@ def _check(store: Store, app: control.AppSpec, target: Release, running: Mapping
             is_files = digest in project_file_digests(spec.container)
             if (image := image_of_digest(store, scopes, digest)) is None:
                 missing.append("its project files" if is_files else f"image {digest}")
+            elif is_to_be_pulled_again(store, image):
+                raise Refused(
+                    f"no host has image {image.meta.name} of release {target.number}, and the leader has not yet "
+                    f"pulled it again; try `fairway image pull {origin_of(image)}@{digest}`",
+                    Kind.NOT_POSSIBLE,
+                )
             elif not is_files:
                 check_origin(store, app.tenant, f"image {image.meta.name} of release {target.number}", origin_of(image))
         if missing:

@@ -57,7 +57,7 @@ def refusal(who: Holder, *arguments: str, **options: Any) -> str:
 
 
 class Registry:
-    """One repository and tag, whatever is asked for."""
+    """One repository and tag, whatever is asked for. Other manifests in `blobs` are served by their digest."""
 
     def __init__(self, archive: Path) -> None:
         self.password = ""  # of the user ana; empty: anybody may pull
@@ -81,11 +81,14 @@ class Registry:
             rest = [tag for tag in self.tags if tag > request.url.params.get("last", "")]
             link = {"Link": f'<{request.url.path}?last={rest[1]}>; rel="next"'} if rest[2:] else {}
             return httpx.Response(200, headers=link, json={"tags": rest[:2] or None})
+        reference = request.url.path.rpartition("/")[2]
+        if "/manifests/sha256:" in request.url.path and reference != self.digest and reference in self.blobs:
+            return httpx.Response(200, headers={"Docker-Content-Digest": reference}, content=self.blobs[reference])
         if "/blobs/" not in request.url.path:
             return httpx.Response(200, headers={"Docker-Content-Digest": self.digest}, content=self.document)
         if self.stalls:
             await trio.sleep_forever()
-        data = self.blobs.get(request.url.path.rpartition("/")[2])
+        data = self.blobs.get(reference)
         return httpx.Response(404) if data is None else httpx.Response(200, content=_streamed(data))
 
 

@@ -170,3 +170,39 @@ def test_a_pull_that_announces_the_free_disk_space_takes_none_from_others(
     cluster.simulation.wait(lambda: any("/blobs/" in each.url.path for each in slow.requests), "red's pull stalls", 30)
     assert "disk has no room" in refusal(red, "image", "pull", "slow.example/second")
     load(blue, "1")
+
+
+def test_why_shows_the_answer_of_a_registry_that_refuses_the_pull(cluster: Cluster, private: Registry) -> None:
+    cluster.deploy(compose(image=PRIVATE, more=""), "--detach")
+    cluster.sleep(10)
+    assert "does not let strangers read" in " ".join(cluster.fairway("why", "shop").stdout.split())
+    log_in(add_account(cluster, "ada", grant("admin")))
+    cluster.wait_serving("shop/web", 1)
+
+
+def test_a_restored_cluster_pulls_the_digests_that_it_ran(
+    cluster: Cluster, registries: Registries, passphrase: str
+) -> None:
+    def running() -> list[str]:
+        return [task.image_digest for task in cluster.serving("shop/web")]
+
+    first = registries.add("public.example", "1")
+    cluster.deploy(compose(image="public.example/web:1", more=""))
+    second = registries.add("public.example", "2")
+    cluster.deploy(compose(image="public.example/web:1", more=""), "--pull", "always")
+    backup, old = str(cluster.folder / "backup"), cluster.hosts[0]
+    cluster.fairway("backup", "create", backup, "--passphrase-file", passphrase)
+    old.cut_power()
+    registries.add("public.example", "3").blobs.update(second.blobs)  # the tag has moved, and the first image is gone
+    fresh = cluster.new_host()
+    cluster.sleep(1)
+    cluster.fairway("restore", backup, "--passphrase-file", passphrase, "--yes", host=fresh)
+    cluster.sleep(60)
+    assert running() == [second.digest]
+    assert not any(task.attempt for task in cluster.store.table(objects.Task))
+    assert "no host has image" in cluster.fairway("rollback", "shop", host=fresh, ok=False).stderr
+    assert running() == [second.digest]
+    registries.add("public.example", "3").blobs.update(first.blobs)
+    cluster.sleep(120)
+    cluster.fairway("rollback", "shop", host=fresh)
+    assert running() == [first.digest]

@@ -102,6 +102,16 @@ def test_a_task_that_has_served_is_not_starting_and_a_stopped_dependency_is_name
     assert "it depends on shop/db, which is scaled to 0" in said and "`fairway scale shop/db=1`" in said
 
 
+def test_a_service_with_a_dependency_is_down_while_it_waits_for_a_dead_host(make):
+    cluster = make(hosts=3)
+    cluster.deploy(app(volumes={"data": {}}, media={"volumes": ["data:/data"], "depends_on": ["db"]}, db={}))
+    cluster.host_of(cluster.serving("shop/media")[0]).cut_power()
+    cluster.sleep(90)
+    leader = cluster.wait_leader()
+    assert cluster.json("show", "shop/media", host=leader)["state"] == "down"
+    assert "shop/media" in cluster.fairway("alert", "ls", host=leader).stdout
+
+
 def test_a_receiver_that_takes_no_messages_is_shown(make, receivers):
     cluster = make()
     receivers.failure["chat"] = DeliveryResult(problem="status 503")

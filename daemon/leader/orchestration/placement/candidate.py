@@ -12,7 +12,15 @@ from daemon.node.errors import Refused
 from daemon.state.claims import needs_claim, unavailable_reason
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
-from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
+from daemon.state.images import (
+    SHARED,
+    find_image,
+    image_of_digest,
+    is_to_be_pulled_again,
+    missing_image,
+    replaced_image,
+    scopes_for,
+)
 from daemon.state.inheritance import inheritance_of
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.rehearsal import is_rehearsal
@@ -59,6 +67,8 @@ def candidate_of(
     if image is None:
         name_exists = find_image(draft.store, scopes, reference) is not None
         return replaced_image(reference) if name_exists else missing_image(reference)
+    if is_to_be_pulled_again(draft.store, image):
+        return f"no host that is up has image {reference}; the leader pulls it again"
     if SHARED not in scopes:  # a host would look for it among the shared images too
         for init in spec_of(task).container.init_tasks:
             if init.image and not init.image_digest and find_image(draft.store, scopes, init.image) is None:

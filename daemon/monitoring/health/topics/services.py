@@ -16,6 +16,7 @@ from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
 from daemon.monitoring.health.topics.addresses import HostAddresses, has_own_addresses, unserved_addresses
 from daemon.monitoring.health.topics.detached_runs import detached_run_problems
+from daemon.monitoring.health.topics.images import outdated_image_problems, with_failed_pull
 from daemon.monitoring.health.topics.paths import service_path_problems
 from daemon.monitoring.health.topics.requests import FAILURE_CAUSES, with_request_problems
 from daemon.monitoring.health.topics.routes import backend_causes, route_problems, unserved_call_problems
@@ -40,8 +41,6 @@ from daemon.state.tasks.spec import spec_of
 from daemon.state.tenants import advice_on
 from daemon.state.transitions import as_published
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import AlertSettings
-from proto.image_updates_pb2 import ImageUpdate
 from proto.releases_pb2 import Release
 from spec import alerts as names
 from spec.formatting import names_text
@@ -90,7 +89,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
     ):
         yield from from_finding(service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
-        yield from _image_problems(service, context.images.get(service.meta.id))
+        yield from outdated_image_problems(service, context.images.get(service.meta.id))
 
 
 def _is_outage(problem: Problem, service: objects.Service) -> bool:
@@ -151,27 +150,13 @@ def _app_rollback_advice(service: objects.Service, context: HealthContext) -> st
     )
 
 
-def _image_problems(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
-    image = service.spec.container.image
-    level = service.spec.alerts.outdated_image
-    if update is None or (update.image, update.running_digest) != (image, service.image_digest):
-        update = ImageUpdate(problem="it is not checked yet")
-    tags = [update.newer_tag * (level >= AlertSettings.OUTDATED_MINOR)]
-    tags += [update.newer_major_tag * (level >= AlertSettings.OUTDATED_MAJOR)]
-    if newer := " and ".join(filter(None, tags)):
-        yield Problem(names.IMAGE_OUTDATED, service, f"{image} is followed by {newer}", "change the tag, and deploy")
-    elif update.new_digest:
-        yield Problem(names.IMAGE_OUTDATED, service, f"{image} has a new digest", "fairway deploy --pull always")
-    elif update.problem:
-        yield Problem(names.IMAGE_OUTDATED, service, excused=True)
-
-
 def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     service = health.service
     service_id = health.service.meta.id
     is_down = health.is_down and not _is_dispensable(service, context)
 
     def problem(name: str, service_problem: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
+        service_problem = with_failed_pull(service_problem, service, context)
         node = context.name_of(service_problem.task.node_id) if service_problem.task is not None else ""
         result = Problem(
             name,
@@ -199,7 +184,7 @@ def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
         last_crash = health.last_crash() if (service_id, names.RESTART_LOOP) in context.firing else None
         yield problem(names.RESTART_LOOP, last_crash or ServiceProblem("", ""), excused=True)
     if shortfall := health.shortfall():
-        starting = _is_starting(health)
+        starting = _is_starting(health, context)
         shortfall = _with_idle_dependency(shortfall, service, context)
         yield problem(names.BELOW_REPLICAS, shortfall, excused=planned or starting, starting=starting, causes=causes)
     elif has_clients(service) and (completion := health.completion()):
@@ -312,7 +297,7 @@ def _role_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
     if len(primaries(context.store, service.meta.id)) > 1:
         yield Problem(names.SEVERAL_PRIMARIES, service, message, advice, critical=True)
     elif any(task.status.state == objects.TASK_STATE_RUNNING for task in health.tasks):
-        starting = not health.ready and _is_starting(health)
+        starting = not health.ready and _is_starting(health, context)
         yield Problem(names.NO_PRIMARY, service, message, advice, critical=True, excused=starting, starting=starting)
 
 
@@ -351,12 +336,9 @@ def _blocked_version_problem(health: ServiceHealth, context: HealthContext) -> P
 
     The wait is excused unless the dependency has failed.
     """
-    store = context.store
     service = health.service
-    find = partial(context.sibling, service)
-    tasks_of = partial(store.table(objects.Task).by, "service")
     # `retiring` means that the release removes the service, so there is no new version.
-    if not health.ready or service.transition.retiring or not (reason := waits_for(service, find, tasks_of)):
+    if not health.ready or service.transition.retiring or not (reason := _dependency_wait(service, context)):
         return None
     healths = _dependencies(service, context)
     failed = [
@@ -364,7 +346,7 @@ def _blocked_version_problem(health: ServiceHealth, context: HealthContext) -> P
         for service_health in healths
         if service_health.failed_run()
         or is_cancelled(service_health.service)
-        or (service_health.is_down and not _is_starting(service_health))
+        or (service_health.is_down and not _is_starting(service_health, context))
     ]
     return Problem(
         names.ROLLOUT_STUCK,
@@ -425,7 +407,7 @@ def _external_causes(health: ServiceHealth, context: HealthContext) -> tuple[boo
     return context.any_planned(hosts), [*host_causes(hosts), (service.meta.id, names.PLANNER_FAILING), *causes]
 
 
-def _is_starting(health: ServiceHealth) -> bool:
+def _is_starting(health: ServiceHealth, context: HealthContext) -> bool:
     """Returns whether tasks are being replaced as in any deploy, and none has failed."""
     limit_ms = START_MS_MAX + start_period_ms(health.service.spec)
 
@@ -440,7 +422,13 @@ def _is_starting(health: ServiceHealth) -> bool:
     # The new tasks have no host yet, and may be waiting for the old ones to stop.
     if stopping := [task for task in health.tasks if not wanted(task) and not ended(task)]:
         return any(health.now_unix_ms - task.meta.updated_unix_ms < limit_ms for task in stopping)
-    return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
+    return bool(_dependency_wait(health.service, context)) and all(map(is_new, health.unready))
+
+
+def _dependency_wait(service: objects.Service, context: HealthContext) -> str | None:
+    return waits_for(
+        service, partial(context.sibling, service), partial(context.store.table(objects.Task).by, "service")
+    )
 
 
 def _reported_problems(

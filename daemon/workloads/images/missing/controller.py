@@ -85,13 +85,18 @@ class MissingImageController:
             else:
                 self._busy.add(importer)
                 nursery.start_soon(self._pull, importer, queue, name)
+        self._voter.pull_failures.clear()
+        for importer, queue in self._queues.items():
+            for name, attempt in queue.tries.items():
+                self._voter.pull_failures[importer.tenant, name] = attempt.failure
         return min(waits_s, default=RETRY_S_MAX)
 
     async def _pull(self, importer: Importer, queue: _Queue, name: str) -> None:
         before = queue.tries.get(name)
-        queue.tries[name] = attempt = PullAttempt.after(before, trio.current_time(), "")
+        queue.tries[name] = attempt = PullAttempt.after(before, trio.current_time(), before.failure if before else "")
         try:
-            await self._pulls.pull(importer, _LeaderWrites(self._voter, importer, name), name, False, Progress())
+            # With `refresh`, a digest that the cluster knows is downloaded if no host has it.
+            await self._pulls.pull(importer, _LeaderWrites(self._voter, importer, name), name, "@" in name, Progress())
         except Refused as error:
             attempt.failure = error.message
             if before is None or before.failure != error.message:

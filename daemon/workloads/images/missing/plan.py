@@ -1,5 +1,8 @@
 """Decides which missing images to pull for services, and when to retry. Pure.
 
+An image is missing if the cluster does not know its name, or if it was pulled and no host has it any more. The second
+kind is pulled by its digest, since its tag may have moved.
+
 An `Importer` describes the tenant or app for which an image is pulled, and with which rights.
 """
 
@@ -8,8 +11,21 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from daemon.state.images import ImageScope, Importer, find_image, scopes_for, tenant_scope
+from daemon.state.images import (
+    ImageScope,
+    Importer,
+    Scopes,
+    app_scopes,
+    digests_of,
+    find_image,
+    image_of_digest,
+    image_uses,
+    is_to_be_pulled_again,
+    scopes_for,
+    tenant_scope,
+)
 from daemon.state.tenants import Strictness, deployed_to, grants_in, tenant_of
+from daemon.workloads.images.allowed_registries import origin_of
 from proto import objects_pb2 as objects
 from proto.process.backoff import delay_after
 from proto.rules.roles import covers_app
@@ -34,8 +50,14 @@ class PullAttempt:
 
 
 def images_to_pull_by_importer(store: Store) -> dict[Importer, list[str]]:
-    """Returns the sorted, distinct names of missing images that may be pulled, by importer."""
+    """Returns the distinct names of missing images that may be pulled, by importer, the most urgent first."""
     by_app: dict[ImageScope, set[str]] = {}
+    lost_digests = {
+        image.manifest_digest for image in store.table(objects.Image) if is_to_be_pulled_again(store, image)
+    }
+    for tenant, app_name, digest in image_uses(store) if lost_digests else ():
+        if digest in lost_digests and (name := _lost_name(store, app_scopes(store, tenant, app_name), digest)):
+            by_app.setdefault(ImageScope(tenant, app_name), set()).add(name)
     for service in store.table(objects.Service).where(_lacks_image):
         for name in unknown_images(service):
             if find_image(store, scopes_for(store, service), name) is None:
@@ -54,7 +76,23 @@ def images_to_pull_by_importer(store: Store) -> dict[Importer, list[str]]:
         by_importer.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict_tenants), set()).update(
             names
         )
-    return {importer: sorted(names) for importer, names in by_importer.items()}
+    services = store.table(objects.Service) if lost_digests else ()
+    awaited = {name for service in services for name in awaited_images(store, service)}  # others serve only rollbacks
+    return {
+        importer: sorted(names, key=lambda name: (name not in awaited, name)) for importer, names in by_importer.items()
+    }
+
+
+def awaited_images(store: Store, service: objects.Service) -> Iterator[str]:
+    """Yields the names under which the images that the service's current version lacks are pulled."""
+    yield from unknown_images(service)
+    scopes = scopes_for(store, service)
+    yield from filter(None, (_lost_name(store, scopes, digest) for digest in sorted(digests_of(service))))
+
+
+def _lost_name(store: Store, scopes: Scopes, digest: str) -> str:
+    image = image_of_digest(store, scopes, digest)
+    return f"{origin_of(image)}@{digest}" if image is not None and is_to_be_pulled_again(store, image) else ""
 
 
 def _lacks_image(service: objects.Service) -> bool:
