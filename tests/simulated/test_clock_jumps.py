@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from proto.releases_pb2 import Release
 from tests.simulated.site import APP, WEB, running
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.kernel.traffic import Load
@@ -26,7 +27,8 @@ name: site
 services:
   web:
     image: static-web:1
-    healthcheck: {test: [CMD, sleep, "20"], timeout: 30s}
+    command: [sh, -c, "sleep 20; touch /tmp/up; sleep infinity"]
+    healthcheck: {test: "test -e /tmp/up", interval: 1s, start_period: 1m}
 """
 CANARY = """
 name: site
@@ -70,7 +72,11 @@ def test_jump_forward_does_not_cut_the_settle_time_short(cluster: Cluster) -> No
 
 
 def test_jump_forward_does_not_fail_a_task_that_is_still_starting(cluster: Cluster) -> None:
-    cluster.simulation.later(10, lambda: jump_all(cluster, HOUR_S))
+    cluster.deploy(SLOW_START, "--detach")
+    cluster.sleep(10)
+    jump_all(cluster, HOUR_S)
+    cluster.sleep(5)
+    assert [release.state for release in cluster.store.table(Release)] == [Release.STATE_GOING]
     cluster.deploy(SLOW_START)
     assert len(cluster.serving(WEB)) == 1
 
