@@ -1,4 +1,4 @@
-"""`./run bench [NAME | --all] [--json FILE] [--bar]`: runs a benchmark beside its peers, or lists them."""
+"""`./run bench [NAME | --all [--resume]] [--json FILE] [--bar]`: runs a benchmark beside its peers, or lists them."""
 
 from __future__ import annotations
 
@@ -122,6 +122,7 @@ def main() -> int:
         "part", nargs="?", choices=list(observe.PARTS), metavar="PART", help="only this part of observe"
     )
     parser.add_argument("--all", action="store_true", help="print all goals, and write the manual's measurements")
+    parser.add_argument("--resume", action="store_true", help="with --all, keep what the last such run has measured")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the result there")
     parser.add_argument("--bar", action="store_true", help="exit with 1 where a bar is missed")
     parser.add_argument("--only", choices=SIDES, action="append", help="measure these sides only; may be repeated")
@@ -138,6 +139,8 @@ def main() -> int:
         parser.error("only scale has --hosts, --row and --profile")
     if arguments.all and (arguments.name or arguments.only):
         parser.error("--all chooses benchmarks and sides by itself: leave out NAME and --only")
+    if arguments.resume and not arguments.all:
+        parser.error("--resume needs --all")
     if arguments.part and arguments.name != "observe":
         parser.error("only observe has parts")
     if arguments.name is None and not arguments.all:
@@ -147,7 +150,8 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # unwinds the stack, so that cleanup runs
     try:
         if arguments.all:
-            report = goals.measure(page_path=sized(page.PATH, None))
+            parts = goals.resumable(goals.PARTS, goals.RESULTS_FOLDER, arguments.resume)
+            report = goals.measure(parts, sized(page.PATH, None))
         elif arguments.part:
             report = observe.PARTS[arguments.part]()
         elif arguments.name == "scale":

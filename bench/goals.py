@@ -5,6 +5,7 @@ A goal is a result row that has a target (`Row.bar`). A "peer" is a system that 
 
 from __future__ import annotations
 
+import pickle
 import sys
 import time
 import traceback
@@ -13,11 +14,35 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from bench import balance, busy, cli, deploy, dns, fetch, host_loss, idle, page, rollout, start
+from bench import (
+    backup,
+    balance,
+    busy,
+    cli,
+    database,
+    deploy,
+    dns,
+    fetch,
+    host_loss,
+    idle,
+    overload,
+    page,
+    regions,
+    rollout,
+    start,
+    tenants,
+)
 from bench.ingress import measure as ingress
+from bench.observe import measure as observe
+from bench.programs import ROOT
 from bench.raft import measure as raft
+from bench.resilience import measure as resilience
 from bench.scale import measure as scale
+from bench.size import sized
 from bench.table import Report, Row
+from bench.volume import measure as volume
+
+RESULTS_FOLDER = ROOT / ".cache" / sized("bench", "bench-short")
 
 
 @dataclass(frozen=True)
@@ -40,15 +65,43 @@ PARTS = (
     Part("busy", partial(busy.measure, ["fairway", "swarm", "nomad"])),
     Part("host-loss", partial(host_loss.measure, ())),
     Part("ingress", partial(ingress.measure, INGRESS_PEERS)),
+    Part("resilience", partial(resilience.measure, INGRESS_PEERS)),
+    Part("regions", partial(regions.measure, ())),
     Part("balance", partial(balance.measure, ["fairway"], ["latency"], 0.6), ("direct",)),
     Part("dns", partial(dns.measure, ["fairway", "dnsmasq"], 2)),
     Part("raft", partial(raft.measure, ["fairway", "etcd"], brief=True)),
     Part("fetch", partial(fetch.measure, ["fairway", "containerd"])),
-    Part("scale", partial(scale.measure, (), scale.SIZES[-1:], SCALE_ROWS)),
+    Part("volume", partial(volume.measure, ())),
+    Part("backup", partial(backup.measure, ())),
+    Part("database", partial(database.measure, ())),
+    Part("observe", partial(observe.measure, ())),
+    Part("tenants", partial(tenants.measure, ())),
+    Part("overload", partial(overload.measure, ())),
+    Part("scale", scale.measure),
+    Part("scale-2000", partial(scale.measure, (), [sized(2_000, 12)], SCALE_ROWS)),
 )
 
 
-def measure(parts: Sequence[Part] = PARTS, page_path: Path | None = None) -> Report:
+def resumable(parts: Sequence[Part], folder: Path, resume: bool) -> list[Part]:
+    """Makes the parts save their complete reports in the folder. With `resume`, a saved report replaces a new run."""
+    folder.mkdir(parents=True, exist_ok=True)
+    if not resume:
+        for path in folder.iterdir():
+            path.unlink()
+    return [replace(part, measure=partial(_saved_or_measured, part, folder / part.name)) for part in parts]
+
+
+def _saved_or_measured(part: Part, path: Path) -> Report:
+    if path.exists():
+        saved: Report = pickle.loads(path.read_bytes())
+        return saved
+    report = part.measure()
+    if _is_complete(_with_goals_only(part, report).rows):
+        path.write_bytes(pickle.dumps(report))
+    return report
+
+
+def measure(parts: Sequence[Part], page_path: Path | None = None) -> Report:
     """Runs all parts, and returns their goals. A part that fails counts as not measured, and the others continue.
 
     Writes all figures to `page_path`, but only if every goal was measured, so that a broken run replaces none.
@@ -70,13 +123,18 @@ def measure(parts: Sequence[Part] = PARTS, page_path: Path | None = None) -> Rep
         rows = rows or [Row("no result", "", [], "", [], "", None, "all of its bars")]
         report.rows += [replace(row, what=f"{part.name}: {row.what}") for row in rows]
         print(f"{part.name} took {time.monotonic() - started_s:.0f} s", file=sys.stderr, flush=True)
-    if page_path is not None and any(row.met is None for row in report.rows):
-        report.notes.append(f"{page_path} is unchanged, since a goal was not measured.")
+    if page_path is not None and not _is_complete(report.rows):
+        report.notes.append(f"{page_path} is unchanged, since a goal was not measured. `--resume` repeats those parts.")
     elif page_path is not None:
         page.write(part_reports, page_path)
         report.notes.append(f"Wrote {page_path}.")
     report.notes.append("`./run bench NAME` has more rows and peers. docs/development/performance.md explains misses.")
     return report
+
+
+def _is_complete(rows: Sequence[Row]) -> bool:
+    verdicts = [row.met for row in rows if row.bar]
+    return bool(verdicts) and None not in verdicts
 
 
 def _with_goals_only(part: Part, report: Report) -> Report:
@@ -85,4 +143,4 @@ def _with_goals_only(part: Part, report: Report) -> Report:
         row if not part.peer_names or row.peer_name in part.peer_names else replace(row, bar="", met=None)
         for row in report.rows
     ]
-    return replace(report, rows=rows)
+    return replace(report, name=part.name, rows=rows)

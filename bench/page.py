@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench.programs import ROOT
+from bench.scale.measure import ScaleReport
+from bench.scale.picture import picture
 from bench.table import Report, Row
 
 PATH = ROOT / "docs" / "reference" / "measurements.md"
@@ -21,12 +23,22 @@ _HEADER = """# Measurements
 All figures on this page are from one run of `sudo ./run bench --all`, with Fairway {version} on {machine}.
 A figure is the median of its turns, followed by their range. [Performance](performance.md) has the method.
 """
+_PICTURE = "../images/scale.svg"  # relative to the page
+_PICTURE_SECTION = f"""## Growth with the number of hosts
+
+![The leader's CPU and memory by the number of hosts, beside the targets]({_PICTURE})
+"""
 _COLUMNS = ("Work", "Unit", "Fairway", "Compared with", "Ratio", "Goal")
 
 
 def write(reports: Sequence[Report], path: Path) -> None:
     header = _HEADER.format(version=importlib.metadata.version("fairway"), machine=_machine())
-    path.write_text("\n".join([header, *map(_section, reports)]))
+    sections = [header, *map(_section, reports)]
+    by_size = dict(item for report in reports if isinstance(report, ScaleReport) for item in report.figures.items())
+    if by_size:
+        (path.parent / _PICTURE).write_text(picture(by_size) + "\n")
+        sections.append(_PICTURE_SECTION)
+    path.write_text("\n".join(sections))
 
 
 def _machine() -> str:
@@ -38,12 +50,18 @@ def _machine() -> str:
 
 
 def _section(report: Report) -> str:
-    table = [_COLUMNS, ["---"] * len(_COLUMNS), *(_cells(row) for row in report.rows if row.fairway or row.bar)]
+    table = [_COLUMNS, ["---"] * len(_COLUMNS), *map(_cells, _shown_rows(report.rows))]
     lines = [f"## {report.name}", "", _escaped(report.title).rstrip(".") + ".", ""]
     lines += ["| " + " | ".join(map(_escaped, cells)) + " |" for cells in table]
     if report.notes:
         lines += ["", *(f"- {_escaped(note)}" for note in report.notes)]
     return "\n".join(lines) + "\n"
+
+
+def _shown_rows(rows: Sequence[Row]) -> list[Row]:
+    """Leaves out the rows without a figure, and those that only repeat one because their peer did not run."""
+    compared = {(row.what, row.unit) for row in rows if row.peer}
+    return [row for row in rows if row.bar or (row.fairway and (row.peer or (row.what, row.unit) not in compared))]
 
 
 def _cells(row: Row) -> list[str]:

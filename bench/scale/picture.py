@@ -1,12 +1,9 @@
-"""Plots the scale benchmark as SVG: `python -m bench.scale.picture RESULT.json... > docs/images/scale.svg`."""
+"""Plots the figures of the scale benchmark as SVG."""
 
 from __future__ import annotations
 
-import json
 import math
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 
 from bench.scale.measure import QUANTITIES, TARGET_SIZES, Quantity, shown
 
@@ -81,8 +78,3 @@ def _panel(quantity: Quantity, sizes: Sequence[int], values: Mapping[int, float]
 
 def _text(x: float, y: float, label: str, anchor: str = "middle", ink: str = "black") -> str:
     return f'<text x="{x:g}" y="{y:g}" text-anchor="{anchor}" fill="{ink}">{label}</text>'
-
-
-if __name__ == "__main__":
-    results = [json.loads(Path(name).read_text())["figures"] for name in sys.argv[1:]] or sys.exit(__doc__)
-    print(picture({int(size): figures for result in results for size, figures in result.items()}))
