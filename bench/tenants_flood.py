@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable, Iterator
 
 from bench.fairway_side import IMAGE
+from bench.size import sized
 from cli.connection import connect
 from connection.cluster import Cluster
 from connection.failure import CommandFailed
@@ -50,9 +51,9 @@ def logs(cluster: Cluster, _number: int) -> Iterator[object]:
 
 # Maps each kind of flood to its generator and its number of threads. A thread calls again as soon as it has a reply.
 KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
-    "calls": (calls, 32),
-    "deploys": (deploys, 4),
-    "logs": (logs, 150),
+    "calls": (calls, sized(32, 2)),
+    "deploys": (deploys, sized(4, 1)),
+    "logs": (logs, sized(150, 2)),
 }
 
 
