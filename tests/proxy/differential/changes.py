@@ -112,6 +112,8 @@ def _of_answer(case: Case, way: str, sent: Message, got: Message) -> Iterator[st
         own |= {"upgrade": re.escape(*sent.values("upgrade")), "connection": "(?i)upgrade"}
     elif got.values("connection"):
         own["connection"] = "close|keep-alive"
+    if _refuses_long_upload(case, way) and not got.values("content-length"):
+        sent = replace(sent, fields=_without(sent, {"content-length"}))
     if got.status != sent.status:
         yield f"{got.line} for {sent.line}: {got.body[:80]!r}"
     elif _is_declined(case):
@@ -122,6 +124,11 @@ def _of_answer(case: Case, way: str, sent: Message, got: Message) -> Iterator[st
         yield from _of_message(
             case, replace(sent, fields=_without(sent, set())), got, own, has_body(case.request, sent)
         )
+
+
+def _refuses_long_upload(case: Case, way: str) -> bool:
+    is_early_error = case.answers_early and case.answer.status >= 300
+    return is_early_error and len(case.request.body) > 16 << 10 and _is_meshed(case, way) and not case.to_http2
 
 
 def _is_upgrade(request: Message) -> bool:
