@@ -25,8 +25,9 @@ from spec.http.files import text_in
 from spec.http.htpasswd import SHA1, read_users
 
 AUTH_MS_MAX = 5_000
-# Envoy's default back-off for this kind of policy is a second.
-_CONNECT_RETRIES = {"retry_on": "connect-failure", "num_retries": 2, "retry_back_off": {"base_interval": "0.025s"}}
+# Envoy's default back-off for this kind of policy is a second. It also makes `max_interval` the timeout of each try.
+_BACK_OFF = {"base_interval": "0.025s", "max_interval": seconds(AUTH_MS_MAX)}
+_CONNECT_RETRIES = {"retry_on": "connect-failure", "num_retries": 2, "retry_back_off": _BACK_OFF}
 # These limits apply per users file, so that no file starves another.
 CHECKER_CONNECTIONS_MAX = 256
 CHECKER_WAITING_MAX = 10_000

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.server
 import socketserver
+import time
 
 import pytest
 
@@ -13,13 +15,14 @@ PAGE = b"<p>Please log in</p>" * 2_000
 
 
 class Login(http.server.BaseHTTPRequestHandler):
-    """Answers with the status in the header X-Verdict."""
+    """Answers with the status in the header X-Verdict, after the seconds in X-Think."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
         Login.asked = self  # the proxy may still have a connection to the server of an earlier test
         status = int(self.headers["x-verdict"])
+        time.sleep(float(self.headers.get("x-think", 0)))
         body = b"" if status == 204 else PAGE
         self.send_response(status)
         for name, value in (
@@ -34,8 +37,9 @@ class Login(http.server.BaseHTTPRequestHandler):
             ("Content-Length", len(body)),
         ):
             self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(b"" if self.command == "HEAD" else body)
+        with contextlib.suppress(ConnectionError):  # the proxy has given up
+            self.end_headers()
+            self.wfile.write(b"" if self.command == "HEAD" else body)
 
     do_POST = do_HEAD = do_GET
 
@@ -62,6 +66,12 @@ def test_any_2xx_allows_and_passes_on_headers_and_cookies(lone, login):
         assert reply["headers"]["remote-user"] == "ann" and "x-private" not in reply["headers"]
         assert reply["headers"]["remote-groups"].replace(" ", "") == "dev,ops"
         assert reply.headers.get_all("set-cookie") == COOKIES and "location" not in reply.headers
+
+
+@pytest.mark.parametrize(("think_s", "status"), [(2, 200), (10, 503)])
+def test_a_slow_login_service_has_five_seconds(lone, login, think_s, status):
+    serve(lone)
+    assert lone.get("/a", headers={"X-Verdict": 200, "X-Think": think_s}).status == status
 
 
 def test_other_answers_go_to_the_client_whole(lone, login):
