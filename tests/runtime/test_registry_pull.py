@@ -22,6 +22,7 @@ from runtime.registry.client import RegistryClient
 from runtime.registry.pull import Puller, PullResult
 from runtime.runtime import Runtime
 from tests import registry_servers
+from tests.net.world import wait_until
 from tests.registry_servers import (
     ON_LOOPBACK,
     PASSWORD,
@@ -68,6 +69,7 @@ def pull(
     *,
     run: bool = False,
     kinds: set[str] | None = None,
+    on_stored: Callable[[Blob], None] = lambda _: None,
 ) -> PullResult:
     """Pulls, unpacks and (with `run`) starts the image, and removes it again; `kinds` gets its layers' media types."""
 
@@ -78,6 +80,7 @@ def pull(
             assert come_bytes <= layer.size_bytes
             if here:
                 done[layer.digest] = come_bytes
+                on_stored(layer)
 
         async with Puller() as puller:
             resolved = await puller.resolve("example.com/app:1", reference, sources, host_architecture())
@@ -292,19 +295,23 @@ def test_a_pull_that_failed_finds_its_whole_layers_again(
 ) -> None:
     made = archive(tmp_path)
     push(made, f"{plain.address}/later:1")
-    broken = True
+    stored: list[str] = []
+    fetched: list[str] = []
 
-    def lose_the_largest(answer: Answer, number: int) -> None:
-        if broken and len(answer.body) > 590_000:
+    def lose_the_large_ones(answer: Answer, number: int) -> None:
+        if len(answer.body) > 590_000:
+            wait_until(lambda: stored, "the small layer is stored")  # the failure would cancel its write
             answer.status, answer.body, answer.headers = 500, b"", {}
 
-    with closing(FaultyWay(plain.address, lose_the_largest)) as way:
-        with pytest.raises(Unavailable, match="HTTP status 500"):
-            pull(settings, [source(way.address, "later")])
-        first = len(way.ranges)
-        broken = False
+    with (
+        closing(FaultyWay(plain.address, lose_the_large_ones)) as way,
+        pytest.raises(Unavailable, match="HTTP status 500"),
+    ):
+        pull(settings, [source(way.address, "later")], on_stored=lambda layer: stored.append(layer.digest))
+    with closing(FaultyWay(plain.address, lambda answer, _: fetched.append(image_builder.sha256(answer.body)))) as way:
         pull(settings, [source(way.address, "later")], run=True)
-        assert len(way.ranges) - first < 4, "layers were fetched a second time"
+    assert stored[0] not in fetched, "a layer was fetched a second time"
+    assert len(fetched) < 4
 
 
 def test_a_registry_that_asks_to_wait_is_given_the_time(
