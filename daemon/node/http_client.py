@@ -126,6 +126,7 @@ async def _open_response(request: Request, target: httpx.URL) -> AsyncIterator[h
     import httpx
 
     from runtime.registry.connection_errors import tls_failure
+    from runtime.registry.request_body import without_generator
 
     addresses_to_try = await _addresses_to_try(request, target)
     verify = await trio.to_thread.run_sync(trust, request.ca_pem)
@@ -142,6 +143,7 @@ async def _open_response(request: Request, target: httpx.URL) -> AsyncIterator[h
                 timeout=httpx.Timeout(None, connect=None if is_last else CONNECT_S_MAX),
                 extensions={"sni_hostname": target.host} if address else {},
             )
+            await without_generator(http_request)
             try:
                 response = await client.send(http_request, stream=True)
             except (httpx.ConnectError, httpx.ConnectTimeout) as error:

@@ -15,6 +15,7 @@ import trio
 
 from runtime.errors import AccessDenied
 from runtime.registry.address import MayConnect
+from runtime.registry.request_body import without_generator
 
 BODY_BYTES_MAX = "fairway.body_bytes_max"  # request extension that limits a response which httpx reads in full
 
@@ -22,8 +23,11 @@ BODY_BYTES_MAX = "fairway.body_bytes_max"  # request extension that limits a res
 def hooks(may_connect: MayConnect | None) -> dict[str, list[Callable[[Any], Awaitable[None]]]]:
     """Returns the event hooks. `may_connect` vets each address, and is None for a registry that an admin chose."""
     if may_connect is None:
-        return {"response": [_limit_body]}
-    return {"request": [partial(_check_target, may_connect)], "response": [_limit_body, _keep_compressed]}
+        return {"request": [without_generator], "response": [_limit_body]}
+    return {
+        "request": [without_generator, partial(_check_target, may_connect)],
+        "response": [_limit_body, _keep_compressed],
+    }
 
 
 async def _check_target(may_connect: MayConnect, request: httpx.Request) -> None:

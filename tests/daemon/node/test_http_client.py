@@ -1,10 +1,13 @@
-"""A request with a guard uses the host's proxy only where it may, and only if it cannot connect directly."""
+"""The daemon's HTTP client: when it uses the host's proxy, and how a request ends that cannot be sent."""
 
 from __future__ import annotations
 
+import gc
 import os
 import socket
+import warnings
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 import trio
@@ -69,3 +72,24 @@ def test_a_bad_proxy_is_not_quoted(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(http_client.NoResponse, match="HTTP proxy") as failure:
         get(f"http://127.0.0.1:{free_port()}/")
     assert "hunter2" not in f"{failure.value} {failure.value.reason}"
+
+
+def test_a_server_that_leaves_during_the_body_leaves_no_generator_open() -> None:
+    async def hang_up(stream: trio.SocketStream) -> None:
+        await stream.receive_some()
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            listeners = await nursery.start(partial(trio.serve_tcp, hang_up, 0, host="127.0.0.1"))
+            url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}/"
+            with pytest.raises(http_client.NoResponse):
+                await http_client.send(
+                    http_client.Request(url=url, method="POST", body=bytes(32 << 20), response_bytes_max=0)
+                )
+            gc.collect()
+            nursery.cancel_scope.cancel()
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        trio.run(main)
+    assert [str(each.message) for each in caught] == []
