@@ -55,7 +55,6 @@ class Part:
 
 
 INGRESS_PEERS = ("envoy", "traefik", "caddy", "haproxy", "nginx")
-SCALE_ROWS = ("restart", "deploy", "join", "loss", "leader", "idle", "memory")
 PARTS = (
     Part("deploy", partial(deploy.measure, ["fairway", "runc", "swarm", "nomad"], [1, deploy.BAR_AT])),
     Part("rollout", partial(rollout.measure, ["fairway", "swarm", "nomad"])),
@@ -78,7 +77,6 @@ PARTS = (
     Part("tenants", partial(tenants.measure, ())),
     Part("overload", partial(overload.measure, ())),
     Part("scale", scale.measure),
-    Part("scale-2000", partial(scale.measure, (), [sized(2_000, 12)], SCALE_ROWS)),
 )
 
 
