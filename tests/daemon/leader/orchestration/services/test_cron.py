@@ -115,6 +115,7 @@ def test_a_day_that_never_comes_has_no_moment() -> None:
         ("* * 0 * *", "", "day of the month"),
         ("* * * * x", "", "day of the week"),
         ("*/0 * * * *", "", "'0' cannot be the minute"),
+        pytest.param("0" * 5_000 + " * * * *", "", "cannot be the minute", id="thousands of digits"),
         ("* * * * *", "Mars/Olympus", "is not a time zone"),
         ("* * * * *", "../etc/passwd", "is not a time zone"),
     ],
