@@ -229,8 +229,32 @@ class Lone:
 
 
 class _Server(socketserver.ThreadingTCPServer):
+    """Its connections end with it, like those of a process. Envoy would reuse them for the next test's requests."""
+
     allow_reuse_address = daemon_threads = True
     request_queue_size = 256
+
+    def __init__(self, address, handler):
+        self._duplicates: dict[socket.socket, socket.socket] = {}  # a handler with TLS detaches the original
+        self._lock = threading.Lock()
+        super().__init__(address, handler)
+
+    def process_request(self, request, client_address):
+        with self._lock:
+            self._duplicates[request] = request.dup()
+        super().process_request(request, client_address)
+
+    def close_request(self, request):
+        with self._lock:
+            self._duplicates.pop(request).close()
+        super().close_request(request)
+
+    def server_close(self):
+        super().server_close()
+        with self._lock:
+            for each in self._duplicates.values():
+                with contextlib.suppress(OSError):  # the other side has reset it
+                    each.shutdown(socket.SHUT_RDWR)
 
 
 @contextlib.contextmanager

@@ -68,7 +68,7 @@ def test_a_refusal_during_an_upload_reaches_a_caller_in_the_mesh(lone, by):
     class Refusing(socketserver.StreamRequestHandler):
         def handle(self):
             read_fields(self.rfile)
-            self.wfile.write(b"HTTP/1.1 403 No\r\nContent-Length: 0\r\n\r\n")
+            self.wfile.write(b"HTTP/1.1 403 No\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
             self.rfile.read()
 
     def upload(body):
