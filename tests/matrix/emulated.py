@@ -9,7 +9,6 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lab import images
@@ -157,7 +156,8 @@ expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | w
 
 
 def run(folder: Path) -> dict[str, str]:
-    return guests.boot([*_machine(folder, _files(folder), "guest", _ALONE), "-smp", "2", "-nic", "none"], SECONDS_MAX)
+    machine = _machine(folder, _files(folder), "guest", _ALONE)
+    return guests.boot([[*machine, "-smp", "2", "-nic", "none"]], SECONDS_MAX)
 
 
 def run_pair(folder: Path) -> dict[str, str]:
@@ -168,8 +168,7 @@ def run_pair(folder: Path) -> dict[str, str]:
         cable = ["-netdev", f"dgram,id=n,{ends}", "-device", f"virtio-net-pci,netdev=n,mac=02:00:00:00:00:0{number}"]
         commands.append(_machine(folder, files, f"guest-{number}", f"number={number}{_LINKED}{script}") + cable)
     commands[0] += ["-object", f"filter-dump,id=capture,netdev=n,file={capture}"]
-    with ThreadPoolExecutor() as pool:
-        versions, _ = pool.map(lambda command: guests.boot(command, SECONDS_MAX), commands)
+    versions = guests.boot(commands, SECONDS_MAX)
     seen = capture.read_bytes()
     assert b"GET /token" in seen, "the capture lacks what the hosts themselves sent in the clear"
     assert b"hello" not in seen and b"Host: web" not in seen, "the tasks' bytes crossed the cable in the clear"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import hashlib
 import re
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
 from lab.layout import CACHE
@@ -86,23 +88,29 @@ def disk(root: Path, folder: Path, script: str, preparation: str = "") -> Path:
     return folder / "disk"
 
 
-def boot(command: Sequence[str | Path], seconds_max: int) -> dict[str, str]:
-    """Runs a guest without a network and prints its console; its script must pass. Returns the versions that the
-    script printed with VERSIONS."""
-    # In a process namespace, whatever the guest starts ends with it.
-    alone = ["unshare", "--net", "--pid", "--fork", "--kill-child", "timeout", "--signal=KILL", str(seconds_max)]
-    lines = []
-    with subprocess.Popen(
-        [*alone, *command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace"
-    ) as guest:
-        assert guest.stdout is not None
-        try:
-            for line in guest.stdout:
-                print(line, end="", flush=True)
-                lines.append(line.strip())
-        finally:
-            guest.kill()
-    assert _PASSED in lines, f"the guest failed, or took more than {seconds_max} s; its output is above"
-    found = (re.search(r"guest: (\w+) .*?(\d+\.\d+[.\d]*)", line) for line in lines)
+def boot(commands: Sequence[Sequence[str | Path]], seconds_max: int) -> dict[str, str]:
+    """Runs guests without a network and prints their consoles. Each script must pass, and the first that fails ends
+    them all. Returns the versions that the first script printed with VERSIONS."""
+    # In a process namespace, whatever a guest starts ends with it. The guest in turn ends with this process.
+    alone = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--fork", "--kill-child"]
+    alone += ["timeout", "--signal=KILL", str(seconds_max)]
+    options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "text": True, "errors": "replace"}
+    with ThreadPoolExecutor(len(commands)) as pool, contextlib.ExitStack() as stack:
+        consoles = []
+        for number, command in enumerate(commands, 1):
+            guest = stack.enter_context(subprocess.Popen([*alone, *command], **options))
+            stack.callback(guest.kill)
+            consoles.append(pool.submit(_print_console, guest.stdout, f"{number}| " if len(commands) > 1 else ""))
+        for console in as_completed(consoles):
+            assert _PASSED in console.result(), f"a guest failed, or took over {seconds_max} s; its output is above"
+    found = (re.search(r"guest: (\w+) .*?(\d+\.\d+[.\d]*)", line) for line in consoles[0].result())
     versions = {each[1]: each[2] for each in found if each}
     return versions | {"runtime": f"runc {versions['runc']}"}
+
+
+def _print_console(console: Iterable[str], prefix: str) -> list[str]:
+    lines = []
+    for line in console:
+        print(prefix + line, end="", flush=True)
+        lines.append(line.strip())
+    return lines

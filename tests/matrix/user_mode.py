@@ -59,4 +59,4 @@ def run(tests: Sequence[str], folder: Path) -> dict[str, str]:
     disk = guests.disk(guests.tree("uml", "12", _PACKAGES), folder, script + f"{shlex.join(pytest)} | cat", _MODULES)
     machine = ["mem=2G", f"ubd0={disk}", f"uml_dir={folder}", "con=null", "con0=null,fd:1"]
     kernel = ["root=/dev/ubda", "rw", "quiet", "apparmor=1", "security=apparmor", "init=/script"]
-    return guests.boot(["env", "TMPDIR=/dev/shm", "linux.uml", *machine, *kernel], SECONDS_MAX)
+    return guests.boot([["env", "TMPDIR=/dev/shm", "linux.uml", *machine, *kernel]], SECONDS_MAX)
