@@ -20,7 +20,7 @@ from storage import fence
 from storage.errors import StorageFailure
 from storage.mounting import unmount
 
-START_S_MAX = 5.0
+START_S_MAX = 20.0
 
 
 class Successor(NamedTuple):

@@ -46,7 +46,10 @@ POLL_INTERVAL_S = 3.0
 POLL_DEFAULT_S = 30.0  # poll interval if the host has only the default pool
 ANSWER_S_MAX = 30.0
 UNUSED_MAX = 64  # limit on the unused folders that are reported
-_FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no")
+_FENCE_UNIT = (
+    *("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500ms", "DefaultDependencies=no"),
+    "CPUWeight=10000",  # above fairwayd's; the fence's nice value counts only within its own control group
+)
 
 
 def mounts_folder(config: Config) -> Path:
