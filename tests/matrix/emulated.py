@@ -121,13 +121,15 @@ ip route add default via 203.0.113.254
 step systemctl start fairwayd
 expect "the type of control groups" cgroup2fs "$(stat -fc %T /sys/fs/cgroup)"
 """
-# The first host offers the join token over HTTP. The second one ends when that is no longer served.
+# The first host offers the join token over HTTP, and deploys once the second one has asked for /joined. The second
+# one ends when the token is no longer served.
 _FIRST = r"""
 step fairway init --strict >init.log
+step fairway image load image.tar
 mkdir served
 fairway host token create --role worker -q >served/token
-python3 -m http.server -d served 8000 2>/dev/null &
-step fairway image load image.tar
+python3 -m http.server -d served 8000 2>requests.log &
+until grep -qs /joined requests.log; do sleep 3; done
 step fairway deploy pair.yaml --timeout 15m | cat
 expect "the other task's answer" hello "$(fairway exec site/client -- wget -qO- http://web:8000/ | grep -o hello)"
 expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
@@ -137,6 +139,7 @@ move_volume() {
     fairway deploy pair.yaml --timeout 5m | cat
 }
 move_volume guest-1
+expect "the fence's CPU weight" 10000 "$(sort -u /sys/fs/cgroup/system.slice/fairway-fence-*/cpu.weight)"
 tracker=$(pgrep -f fairway-tracker)
 fairway exec site/notes -- sh -c 'echo kept >/data/file'
 step systemctl restart fairwayd
@@ -150,6 +153,7 @@ get_token() { curl -fs --max-time 30 --retry "$1" --retry-delay 3 --retry-all-er
 token=$(get_token 200)
 echo "[$SECONDS s] fairway join"
 fairway join 203.0.113.1 --token "$token" | cat
+curl -s --max-time 60 http://203.0.113.1:8000/joined >/dev/null
 while get_token 1 >/dev/null; do sleep 10; done
 expect "the number of WireGuard devices" 1 "$(ip -o link show type wireguard | wc -l)"
 """
