@@ -162,7 +162,7 @@ class Demo:
         load = self._start_load(lab, vip)
         try:
             time.sleep(UNDISTURBED_LOAD_SECONDS)
-            self._fairway(lab, api_host, ["node", "drain", host])
+            self._fairway(lab, api_host, ["host", "drain", host])
             observer.wait(
                 lambda state: state.complete(without_host=host) and not state.on_host(host),
                 f"{host} has no task left",
@@ -176,7 +176,7 @@ class Demo:
             self._record_failure(f"{result['failed']} requests failed during the drain; none should")
         else:
             self._screen.done(f"{host} is empty, and no request failed")
-        self._fairway(lab, api_host, ["node", "activate", host])
+        self._fairway(lab, api_host, ["host", "activate", host])
 
     # ---- helpers ---------------------------------------------------------------------------------
 
