@@ -5,6 +5,9 @@ discards the body while a response is held back. Lua has no timer, so the script
 
 A caller's Envoy loses a response even if it comes just before the reset, since it writes before it reads and gives up
 at a failed write. So the callee's Envoy sends the response at once, and holds back only its end.
+
+Meanwhile the caller's Envoy must pass on the megabytes that are in its client's socket, and no script can see when it
+is done. So the callee pauses in many steps, each of which takes turns of the event loop: short of CPU, it waits longer.
 """
 
 from __future__ import annotations
@@ -14,12 +17,13 @@ from collections.abc import Iterator
 from net.proxy import syntax
 from net.proxy.builder import ConfigBuilder
 from net.proxy.messages import LENGTH_DIGITS_MAX, STREAMED
-from net.proxy.syntax import Json, extension, http_filter, seconds, share, typed
+from net.proxy.syntax import Json, extension, http_filter, share, typed
 from proto.http_pb2 import Route
 
 PAUSE = "pause"
 SOCKET = "sockets/pause"
 PAUSE_MS = 500
+_CALLEE_STEPS = 50  # each costs CPU, so the ingress, which anybody can call, takes only one
 SMALL_BYTES_MAX = 16 << 10  # a client has finished writing such a body before the response arrives
 # Matches the requests whose body may be larger, so that the others skip the script.
 MAY_HAVE_LARGE_BODY = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
@@ -30,8 +34,10 @@ local function is_early_refusal(handle)
     and (handle:streamInfo():dynamicMetadata():get("fairway.upload") or {{}}).open
 end
 
-local function pause(handle)
-  handle:httpCall("{PAUSE}", {{[":method"] = "GET", [":path"] = "/", [":authority"] = "pause"}}, "", {2 * PAUSE_MS})
+local function pause(handle, steps)
+  local request = {{[":method"] = "GET", [":path"] = "/", [":authority"] = "pause"}}
+  request["x-envoy-fault-delay-request"] = tostring({PAUSE_MS} / steps)
+  for _ = 1, steps do handle:httpCall("{PAUSE}", request, "", {2 * PAUSE_MS}) end
 end
 """
 _WATCH_UPLOAD = f"""
@@ -46,7 +52,7 @@ end
 """
 _DELAY = """
 function envoy_on_response(handle)
-  if is_early_refusal(handle) then pause(handle) end
+  if is_early_refusal(handle) then pause(handle, 1) end
 end
 """
 # Without a length, the caller's proxy waits for the end, and takes its client's upload meanwhile. Asking for an empty
@@ -58,11 +64,11 @@ function envoy_on_response(handle)
   handle:headers():remove("content-length")
 end
 """
-_HOLD_END = """
+_HOLD_END = f"""
 function envoy_on_response(handle)
   if not is_early_refusal(handle) then return end
   for _ in handle:bodyChunks() do end
-  pause(handle)
+  pause(handle, {_CALLEE_STEPS})
 end
 """
 
@@ -88,7 +94,7 @@ def _pausing(builder: ConfigBuilder, script: str) -> Json:
 
 def pause_listeners(builder: ConfigBuilder) -> list[Json]:
     """Returns the delaying listener if any route uses it. Call this after all routes are planned."""
-    delay_filter = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
+    delay_filter = http_filter("fault.v3.HTTPFault", delay={"header_delay": {}, "percentage": share(0)})
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=PAUSE,

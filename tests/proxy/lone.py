@@ -9,12 +9,15 @@ import contextlib
 import dataclasses
 import http.client
 import itertools
+import os
+import signal
 import socket
 import socketserver
 import ssl
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -150,6 +153,27 @@ class Lone:
                 yield server
             finally:
                 server.shutdown()
+
+    @contextlib.contextmanager
+    def starved(self) -> Iterator[None]:
+        """Lets Envoy run for only 2 % of the first three seconds, as on an overloaded host."""
+        pid, done = self.proxy.envoy._record.processes[-1][0], threading.Event()
+
+        def throttle():
+            for _ in range(30):
+                if done.wait(0.002):
+                    return
+                os.kill(pid, signal.SIGSTOP)
+                time.sleep(0.1)
+                os.kill(pid, signal.SIGCONT)
+
+        thread = threading.Thread(target=throttle)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
 
     def dial(self, address: str, port: int, source: str = PROXY) -> socket.socket:
         return self.inside(lambda: socket.create_connection((address, port), SECONDS_MAX, (source, 0)))

@@ -86,7 +86,8 @@ REFUSALS = {
 }
 
 
-def test_a_refusal_reaches_a_caller_in_the_mesh_during_a_long_upload(lone):
+@pytest.mark.parametrize("starved", [False, True], ids=["idle", "starved"])
+def test_a_refusal_reaches_a_caller_in_the_mesh_during_a_long_upload(lone, starved):
     class Refusing(socketserver.StreamRequestHandler):
         def handle(self):
             path = self.rfile.readline().split()[1]
@@ -106,7 +107,8 @@ def test_a_refusal_reaches_a_caller_in_the_mesh_during_a_long_upload(lone):
             return answer.status, answer.body
 
     lone.deploy({"web": {"mesh": True}, "api": {"port": OWN_PORT, "mesh": True}})
-    with lone.backend(Refusing, OWN_PORT), ThreadPoolExecutor(6) as pool:
+    cpu = lone.starved() if starved else contextlib.nullcontext()
+    with lone.backend(Refusing, OWN_PORT), cpu, ThreadPoolExecutor(6) as pool:
         assert list(pool.map(upload, [*REFUSALS] * 2)) == [(413, b""), (413, b"no"), (413, b"no")] * 2
 
 
