@@ -31,7 +31,7 @@ _MACROS = {
 _MONTH_NAMES = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _MONTHS = {name: number for number, name in enumerate(_MONTH_NAMES, 1)}
 _DAYS = {name: number for number, name in enumerate(("sun", "mon", "tue", "wed", "thu", "fri", "sat"))}
-_DIGITS_MAX = 100  # int() raises its own error for thousands
+_DIGITS_MAX = 4300  # int() raises its own error for more
 _FIELDS: tuple[tuple[str, int, int, dict[str, int]], ...] = (
     ("minute", 0, 59, {}),
     ("hour", 0, 23, {}),
@@ -184,7 +184,7 @@ def _number(text: str, name: str, low: int, high: int, names: dict[str, int]) ->
     if text in names:
         return names[text]
     if not (text.isascii() and text.isdigit()) or len(text) > _DIGITS_MAX or not low <= int(text) <= high:
-        raise CronError(f"{text[:_DIGITS_MAX]!r} cannot be the {name}: it must be from {low} to {high}")
+        raise CronError(f"{text[:100]!r} cannot be the {name}: it must be from {low} to {high}")
     return int(text)
 
 

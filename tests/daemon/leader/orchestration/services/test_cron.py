@@ -102,6 +102,10 @@ def test_moments(schedule: str, zone: str, after: str, expected: list[str]) -> N
     assert nexts(schedule, zone, after, len(expected)) == expected
 
 
+def test_a_number_may_have_as_many_leading_zeros_as_in_earlier_releases() -> None:
+    assert parse("0" * 4_299 + "5 * * * *").next_after(0) == 5 * MINUTE_MS
+
+
 def test_a_day_that_never_comes_has_no_moment() -> None:
     assert parse("0 0 31 2 *").next_after(0) is None
 
